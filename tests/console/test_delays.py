@@ -52,7 +52,7 @@ def test_a_line_waits_for_the_select_before_it(page: Any, server: Client) -> Non
             page.get_by_label("Command").fill(line)
             page.keyboard.press("Enter")
     release(page)
-    second = page.locator(".turn").nth(1).inner_text()
+    second = page.locator(".turn:has(pre)").nth(1).inner_text()
     assert server.ask(b"GET", b"victim") == b"of 0"
     assert second.startswith("db 3 › DEL victim")
 
@@ -70,20 +70,16 @@ def test_a_form_stays_until_the_old_elements_are_replaced(page: Any, server: Cli
 
 
 def test_a_refusal_from_before_a_login_does_not_end_it(browser: Any, tmp_path: Path) -> None:
-    def log_in() -> None:
-        page.get_by_label("Password").fill("secret")
-        page.keyboard.press("Enter")
-        assert typed(page, "PING") == "PONG"
-        wait_for_stats(page)
-
     with (
         serving(tmp_path, http_port=0, password="secret") as running,
         opened(browser, running) as page,
     ):
-        page.goto("/#/console")
-        log_in()
-        with holding(page, "/v1/stats"):
-            button(page, "Log out default").click()
-        log_in()
+        page.add_init_script(f"({HOLD})('/v1/stats')")
+        with page.expect_console_message(lambda message: message.text == "held"):
+            page.goto("/#/console")
+        page.get_by_label("Password").fill("secret")
+        page.keyboard.press("Enter")
+        assert typed(page, "PING") == "PONG"
+        wait_for_stats(page)
         release(page)
         assert page.get_by_label("Password").count() == 0

@@ -141,7 +141,7 @@ def test_a_lost_race_for_a_field_is_one_message(page: Any, server: Client) -> No
     button(page, "Edit").click()
     page.locator("dialog textarea").fill("mine")
     server.ask(b"HSET", b"k", b"f", b"theirs")
-    assert refusal(page, "Save").endswith("theirs")
+    assert refusal(page, "Save").endswith("theirs\nSave anyway")
     submit(page, "Save anyway")
     assert server.ask(b"HGET", b"k", b"f") == b"mine"
 

@@ -158,6 +158,7 @@ def test_the_console_runs_commands_and_writes_what_they_reply(page: Any, server:
     for command, written in (
         ('HSET h "a b" \\x', "1"),
         ("HGETALL h", "a b  \\x"),
+        ('ECHO {"a":1}', '{"a":1}'),
         ("ZADD z 1 a inf b", "2"),
         ("ZRANGE z 0 -1 WITHSCORES", "1) 1) a\n   2) 1\n2) 1) b\n   2) inf"),
         ("GET h", "Operation against a key holding the wrong kind of value"),

@@ -99,6 +99,21 @@ def test_a_job_is_dropped_in_each_state_unless_it_has_ended(page, db):
     assert queue.counts() == (0, 0, 0, 0)
 
 
+def test_every_dead_job_can_be_revived_on_a_phone(page, db):
+    queue = db.queue("mails", attempts=1)
+    for number in range(101):
+        queue.put(number)
+        queue.take().retry(reason="the mail server has refused the connection")
+    page.set_viewport_size({"width": 360, "height": 700})
+    visit(page, "queues?queue=mails&state=dead")
+    page.get_by_role("link", name="Next page").click()
+    page.get_by_role("link", name="First page").wait_for()
+    box = page.get_by_role("button", name="Revive").bounding_box()
+    assert box["x"] + box["width"] <= 360
+    change(page, "Revive")
+    assert queue.counts().dead == 100
+
+
 def test_only_a_user_who_may_write_revives_a_job(browser, tmp_path):
     with serving(tmp_path, http_port=0) as running, handle(running) as db:
         fill(db)

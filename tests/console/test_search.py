@@ -43,13 +43,14 @@ def test_an_element_is_found_in_a_large_collection(page: Any, server: Client) ->
     server.ask(b"SADD", b"set", *words)
     server.ask(b"ZADD", b"zset", *[each for word in words for each in (b"1", word)])
     for word in words:
-        server.command(b"XADD", b"stream", b"*", b"f", word)
+        server.command(b"XADD", b"stream", b"77-*", b"f", word)
     server.replies(len(words))
     for key, text, found in (
         (b"hash", "ITEM-2499", "item-2499"),
         (b"set", "m-0007", "item-0007"),
         (b"zset", "0000", "2500\t1\titem-0000"),
         (b"stream", "i*0001", "item-0001"),
+        (b"stream", "77-2498", "item-2498"),
         (b"list", "2499", "2499\titem-2499"),
     ):
         show(page, key)

@@ -171,3 +171,10 @@ def test_markup_stays_text_everywhere(page: Any, server: Client) -> None:
             assert page.locator("main :is(img, script)").count() == 0
             button(page, "Close").click()
     assert page.evaluate("window.ran") is None
+
+
+def test_joined_emoji_are_shown_as_they_are(page: Any, server: Client) -> None:
+    emoji = "\U0001f469\U0001f3fd\u200d\U0001f4bb\U0001f3f3\ufe0f\u200d\U0001f308"
+    server.ask(b"SET", b"k", f"{emoji}a\u200db".encode())
+    show(page, b"k")
+    assert page.locator("pre.value").text_content() == f"{emoji}a\\u200db"

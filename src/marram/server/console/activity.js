@@ -1,18 +1,20 @@
 // Who asks for what: commands, those that were slow, clients.
 
 import { html, useState } from "./preact-htm-3.1.1.js";
-import { ask, askAll } from "./api.js";
+import { askAll, perform } from "./api.js";
 import { count, moment, span } from "./format.js";
-import { FormDialog, Panel, Problem, Table, useLive } from "./parts.js";
+import { FormDialog, Live, Panel, Problem, Table, useAttempts, useLive } from "./parts.js";
 import { quoted, shown } from "./text.js";
 
 export function Activity() {
   const [ending, setEnding] = useState(null);
-  const { data, error, again } = useLive(
+  const clearing = useAttempts();
+  const live = useLive(
     () => askAll([["INFO", "commandstats"], ["SLOWLOG", "GET", 50], ["CLIENT", "LIST"]]), 2000);
+  const { data, error, again } = live;
   if (!data) return error ? html`<${Problem} error=${error} />` : null;
   const [commands, slow, clients] = data;
-  return html`<div class="view"><${Problem} error=${error} />
+  return html`<div class="view"><${Live} of=${live}>
     <${Panel} title="Clients" note="on Redis's protocol and the framed one">
       <${Part} reply=${clients} of=${clientRows} label="Clients" empty="No clients are connected."
         columns=${[["Address"], ["Name"], ["User"], ["Connected", "number"], ["Idle", "number"],
@@ -20,15 +22,16 @@ export function Activity() {
         last=${(client) => html`<button class="quiet" onClick=${() => setEnding(client)}>End</button>`} /><//>
     <${Panel} title="Slow commands" note="the newest 50; slowlog-log-slower-than sets the threshold"
       actions=${slow.length > 0 && html`<button class="quiet"
-        onClick=${async () => { await ask(["SLOWLOG", "RESET"]); again(); }}>Clear</button>`}>
+        onClick=${() => clearing.attempt(() => perform(["SLOWLOG", "RESET"]).then(again))}>Clear</button>`}>
+      <${Problem} error=${clearing.error} />
       <${Part} reply=${slow} of=${slowRows} label="Slow commands" empty="No command was slow."
         columns=${[["When"], ["Took", "number"], ["Command", "code"], ["Client"]]} /><//>
     <${Panel} title="Commands" note="since the start">
       <${Part} reply=${commands} of=${commandRows} label="Commands" empty="No command has run yet."
-        columns=${[["Command"], ["Calls", "number"], ["Failed", "number"], ["Mean time", "number"]]} /><//>
+        columns=${[["Command"], ["Calls", "number"], ["Failed", "number"], ["Mean time", "number"]]} /><//><//>
     ${ending && html`<${FormDialog} title=${`Close the connection of ${ending.addr}?`} verb="Disconnect"
       isDangerous onClose=${() => setEnding(null)}
-      save=${async () => { await ask(["CLIENT", "KILL", "ID", ending.id]); again(); }}>
+      save=${() => perform(["CLIENT", "KILL", "ID", ending.id])} onDone=${again}>
       <p>The client may connect again at once.</p><//>`}</div>`;
 }
 

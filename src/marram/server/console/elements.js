@@ -2,13 +2,13 @@
 //
 // Owns paging, the search and the forms; kinds.js knows the types.
 
-import { html, useEffect, useRef, useState } from "./preact-htm-3.1.1.js";
+import { html, useEffect, useImperativeHandle, useRef, useState } from "./preact-htm-3.1.1.js";
 import { ask } from "./api.js";
 import { binaryOf, bytesOf, lineEnds, wireOf } from "./bytes.js";
 import { ChangeDialog } from "./change.js";
 import { count } from "./format.js";
 import { KINDS } from "./kinds.js";
-import { Dialog, Field, Problem, Table, uncorrected } from "./parts.js";
+import { Dialog, Field, Live, Table, uncorrected } from "./parts.js";
 import { plainText } from "./plain.js";
 import { marked } from "./text.js";
 import { Viewer } from "./viewer.js";
@@ -18,55 +18,64 @@ const SEARCH_PAGE = 1000;
 const CELL_MAX = 300;  // characters; "View" shows the rest
 const TYPING_MS = 150;
 
-/** The elements of a key. type: as TYPE has it; total: how many; onChange: after each change. */
-export function Elements({ name, type, total, filter, onFilter, onChange }) {
+/** The elements of a key. type: as TYPE has it; total: how many; onOpen(act, row): show an ElementDialog.
+ * reload: a ref, which gets the function that reads the displayed rows again. */
+export function Elements({ name, type, total, reload, onOpen }) {
   const kind = KINDS[type];
-  const { rows, error, isBusy, more } = useRows(name, kind, filter);
-  const [open, setOpen] = useState(null);
-  const opener = (act, row) => html`<button class="quiet" onClick=${() => setOpen({ act, row })}>${act}</button>`;
+  const [filter, setFilter] = useState("");
+  const found = useRows(name, kind, filter), { rows, error, isBusy, more } = found;
+  useImperativeHandle(reload, () => found.reload);
+  const opener = (act, row) => html`<button class="quiet" onClick=${() => onOpen(act, row)}>${act}</button>`;
   const actions = (row) => html`<span class="row-actions">${opener("View", row)}
     ${kind.edit && lineEnds(kind.edited(row)) && opener("Edit", row)}${opener("Remove", row)}</span>`;
-  const Opened = open?.act === "View" ? View : Form;
   return html`<div class="part"><div class="bar">
       <input type="search" aria-label="Search the elements" placeholder="Elements that contain …" value=${filter}
-        ref=${uncorrected} autocomplete="off" autocapitalize="off" onInput=${(event) => onFilter(event.target.value)} />
+        ref=${uncorrected} autocomplete="off" autocapitalize="off" onInput=${(event) => setFilter(event.target.value)} />
       <span class="note" role="status">${count(rows.length)} of ${count(total)}${isBusy && " …"}</span>
-      <button onClick=${() => setOpen({ act: "Add" })}>Add</button></div>
-    <${Problem} error=${error} />
+      <button onClick=${() => onOpen("Add")}>Add</button></div>
+    <${Live} of=${found}>
     <${Table} label="Elements" columns=${[...kind.columns, ["Actions", "mute"]]}
       empty=${isBusy || error ? "" : filter ? "No element contains that." : "There are no elements."}
-      rows=${rows.map((row) => [...kind.cells(row, cell), actions(row)])} />
-    ${more && rows.length < total && html`<button class="more" onClick=${more}>Show more</button>`}
-    ${open && html`<${Opened} ...${open} name=${name} type=${type} onDone=${onChange} onClose=${() => setOpen(null)} />`}</div>`;
+      rows=${rows.map((row) => [...kind.cells(row, cell), actions(row)])} /><//>
+    ${more && rows.length < total && html`<button class="more" onClick=${more}>Show more</button>`}</div>`;
 }
 
-/** {rows, error, isBusy, more}: the rows that contain `filter`; more() reads on, if there is more. */
+/** {rows, readAt, error, isBusy, more, reload}: the rows that contain `filter`.
+ * more() reads on, if there is more. */
 function useRows(name, kind, filter) {
   const [state, setState] = useState({ rows: [], next: null, isBusy: true });
   const current = useRef(null);  // a search stops when it is no longer this one
-  async function load(rows, next) {
-    const search = current.current = {}, wanted = rows.length + PAGE;
+  // With `isReload`, the old rows stay until all new ones are there, which keeps the scroll position.
+  async function load(rows, next, wanted = rows.length + PAGE, isReload = false) {
+    const search = current.current = {};
     const words = binaryOf(filter).split("*");
-    setState({ rows, next, isBusy: true });
+    const texts = (row) => [...kind.parts(row).flat(), kind.id?.(row) ?? null];
+    setState((old) => ({ ...old, ...(!isReload && { rows, next }), error: null, isBusy: true }));
     try {
+      let isBusy;
       do {
         const size = filter ? SEARCH_PAGE : PAGE;
         const page = kind.read(await ask(kind.page(name, next, size)), next, size);
-        const found = page.rows.filter((row) => !filter || kind.parts(row).flat().some((part) => contains(part, words)));
+        const found = page.rows.filter((row) => !filter || texts(row).some((text) => contains(text, words)));
         rows = [...rows, ...(found.length && kind.complete ? await kind.complete(name, found) : found)];
         next = page.next;
         if (search !== current.current) return;
-        setState({ rows, next, isBusy: next !== null && rows.length < wanted });
-      } while (next !== null && rows.length < wanted);
+        isBusy = next !== null && rows.length < wanted;
+        if (!isReload || !isBusy) setState({ rows, next, readAt: Date.now(), isBusy });
+      } while (isBusy);
     } catch (error) {
-      if (search === current.current) setState({ rows, next, error });
+      if (search === current.current) setState((old) => ({ ...old, error, isBusy: false }));
     }
   }
   useEffect(() => {
     const timer = setTimeout(() => load([], null), filter ? TYPING_MS : 0);
     return () => { clearTimeout(timer); current.current = null; };
   }, [filter]);
-  return { ...state, more: state.next !== null && !state.isBusy && (() => load(state.rows, state.next)) };
+  return {
+    ...state,
+    more: state.next !== null && !state.isBusy && (() => load(state.rows, state.next)),
+    reload: () => load([], null, Math.max(PAGE, state.rows.length), true),
+  };
 }
 
 /** Whether a value has all the words, in their order. */
@@ -79,6 +88,11 @@ function contains(value, words) {
     end = at + word.length;
     return at >= 0;
   });
+}
+
+/** The window for an action of Elements: "View", "Add", "Edit" or "Remove". */
+export function ElementDialog(given) {
+  return html`<${given.act === "View" ? View : Form} ...${given} />`;
 }
 
 function View({ row, type, onClose }) {

@@ -14,6 +14,11 @@ export function many(number, what) {
   return `${count(number)} ${what}${number === 1 ? "" : "s"}`;
 }
 
+/** A number of keys from a server's statistics. The engine lsm only estimates it. */
+export function keyCount(number, { engine }) {
+  return engine === "lsm" && number ? `about ${count(number)}` : count(number);
+}
+
 /** Bytes: 1536 as 1.5 KiB. */
 export function size(bytes) {
   if (bytes === null || bytes === undefined) return "–";
@@ -37,7 +42,7 @@ export function few(number) {
   return number < 10 ? short(number) : count(number);
 }
 
-/** Milliseconds: 0.3 ms, 12 ms, 1.5 s, 4 min, 3 h, 2 d. */
+/** Milliseconds: 0.3 ms, 12 ms, 1.5 s, 4 min, 3 h 59 min, 2 d. */
 export function span(ms) {
   if (ms === null || ms === undefined) return "–";
   if (ms < 1) return ms === 0 ? `0${SPACE}ms` : `${Math.round(ms * 1000)}${SPACE}µs`;
@@ -49,7 +54,7 @@ export function span(ms) {
   const [lower, lowerLength] = units[at + 1] ?? [];
   if (!lower) return short(ms / 1000) + SPACE + "s";
   const rest = Math.floor((ms % length) / lowerLength);
-  return main + SPACE + unit + (rest && main < 10 ? ` ${rest}${SPACE}${lower}` : "");
+  return main + SPACE + unit + (rest ? ` ${rest}${SPACE}${lower}` : "");
 }
 
 /** A time of day, with its date if that is not today. */

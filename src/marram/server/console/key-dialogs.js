@@ -10,6 +10,7 @@ import { Field, FormDialog } from "./parts.js";
 import { isVisible, marked, quoted, unescaped } from "./text.js";
 
 const EXISTS = "A key of that name already exists. Nothing was changed.";
+const LIFETIME_MAX_MS = 1000 * 365 * 86_400_000;
 const FIRST = {
   string: ["Value", (key, text) => ["SET", key, text]],
   hash: ["Fields, one per line: name=value", (key, text) => ["HSET", key, ...assigned(text)]],
@@ -43,8 +44,9 @@ export function NewKey({ prefix, onClose, onDone }) {
 /** onDone(key): with the new name. */
 export function Rename({ name, onClose, onDone }) {
   const isEscaped = !isVisible(name);
+  const renamed = useRef(name);
   async function save(form) {
-    const target = isEscaped ? unescaped(form.get("name")) : form.get("name");
+    const target = renamed.current = isEscaped ? unescaped(form.get("name")) : form.get("name");
     if (idOf(target) === idOf(name)) return;
     const commands = [[form.has("replace") ? "RENAME" : "RENAMENX", name, target]];
     const [reply] = await change({ commands }).catch((error) => {
@@ -53,9 +55,9 @@ export function Rename({ name, onClose, onDone }) {
         "Names with the same {tag} share a shard.");
     });
     if (reply === 0) throw new Error(EXISTS);
-    onDone(target);
   }
-  return html`<${FormDialog} title="Rename the key" verb="Rename" save=${save} onClose=${onClose}>
+  return html`<${FormDialog} title="Rename the key" verb="Rename" save=${save} onClose=${onClose}
+      onDone=${() => onDone(renamed.current)}>
     <${Field} name="name" label="New name" required defaultValue=${isEscaped ? quoted(name).slice(1, -1) : name}
       hint=${isEscaped && "Here \\xff stands for a byte, \\n for a line feed and \\\\ for a backslash."} />
     <label class="check"><input type="checkbox" name="replace" />Replace a key of that name, if there is one</label><//>`;
@@ -69,7 +71,7 @@ export function TimeToLive({ name, expires, left, onClose, onDone }) {
     const ms = lifetime(form("span"));
     return {
       checks: [[["PEXPIRETIME", name], expires, "Another client changed the time to live, or the key expired. " +
-        "Nothing was saved: refresh the key, and try again."]],
+        "Nothing was saved: cancel, and try again."]],
       commands: [ms ? ["PEXPIRE", name, ms] : ["PERSIST", name]],
     };
   }
@@ -78,10 +80,11 @@ export function TimeToLive({ name, expires, left, onClose, onDone }) {
       hint="90, 10m, 2h, 1d 12h; leave it empty for no expiry" /><//>`;
 }
 
-export function Delete({ name, type, onClose, onDone }) {
+/** shown: the checks that hold while the value is the displayed one. */
+export function Delete({ name, type, shown, onClose, onDone }) {
   const checks = [[["TYPE", name], type, "The key was deleted or replaced meanwhile. Nothing was changed."]];
   return html`<${ChangeDialog} title="Delete this key?" verb="Delete" isDangerous onDone=${onDone}
-      onClose=${onClose} plan=${() => ({ checks, commands: [["DEL", name]] })}>
+      onClose=${onClose} plan=${() => ({ checks, shown, commands: [["DEL", name]] })}>
     <p><code>${marked(name)}</code></p><//>`;
 }
 
@@ -89,6 +92,7 @@ export function Delete({ name, type, onClose, onDone }) {
 function lifetime(text) {
   const ms = text.trim() ? readSpan(text) : 0;
   if (ms === null) throw new Error(`"${text}" is not a duration, such as 90, 10m, 2h or 1d 12h`);
+  if (ms > LIFETIME_MAX_MS) throw new Error("A time to live must be at most 1,000 years. Leave it empty for no expiry.");
   return ms;
 }
 

@@ -4,16 +4,19 @@
 
 import { html, useEffect, useRef, useState } from "./preact-htm-3.1.1.js";
 import { idOf } from "./bytes.js";
-import { many, span } from "./format.js";
-import { Problem } from "./parts.js";
+import { many, moment, span } from "./format.js";
+import { Problem, useTicks } from "./parts.js";
 import { PAGE, findKeys, prefixOf } from "./search.js";
 import { marked } from "./text.js";
 
 const ROW_PX = 30;  // as #keys [role="option"] in style.css
 
-/** text, type: the search; chosen: a key's idOf(); total: how many there are, if that is known. */
-export function KeyList({ text, type, chosen, total, onChoose }) {
+/** text, type: the search; chosen: a key's idOf(); total: how many there are, as text, if that is known.
+ * opened: {id, type, ttl, readAt} of the key that is displayed, which may be newer than its row. */
+export function KeyList({ text, type, chosen, total, opened, onChoose }) {
+  useTicks(1000);
   const read = useRef({ rows: [], places: new Map(), isDone: false, isBusy: false, error: null }).current;
+  const [listedAt] = useState(Date.now);
   const place = useRef(null);
   const [top, setTop] = useState(0);
   const [turn, setTurn] = useState(0);
@@ -32,6 +35,8 @@ export function KeyList({ text, type, chosen, total, onChoose }) {
     setTurn((old) => old + 1);
   }
   const { rows } = read;
+  const openedRow = rows[read.places.get(opened?.id)];
+  if (openedRow && opened.readAt >= openedRow.readAt) Object.assign(openedRow, opened);
   const height = place.current?.clientHeight ?? 600;
   const first = Math.max(0, Math.floor(top / ROW_PX) - 10);
   const last = Math.min(rows.length, Math.ceil((top + height) / ROW_PX) + 10);
@@ -52,7 +57,7 @@ export function KeyList({ text, type, chosen, total, onChoose }) {
   function summary() {
     const found = many(rows.length, "key");
     if (read.error) return `${found}; the list is incomplete`;
-    if (!read.isDone) return wantsMore ? `${found} so far …` : total ? many(total, "key") : `the first ${found}`;
+    if (!read.isDone) return wantsMore ? `${found} so far …` : total ? `${total} keys` : `the first ${found}`;
     if (rows.length) return found;
     if (type || prefixOf(text) === null) return "No key matches.";
     return text === "" ? "There are no keys." : "No key begins with that.";
@@ -64,10 +69,16 @@ export function KeyList({ text, type, chosen, total, onChoose }) {
       <li role="presentation" style=${{ height: `${first * ROW_PX}px` }}></li>
       ${rows.slice(first, last).map((row, offset) => html`<li key=${first + offset} id=${`key-${first + offset}`}
           role="option" aria-selected=${first + offset === at} onClick=${() => onChoose(row.key)}>
-        <span class=${`badge ${row.type}`}>${row.type ?? "?"}</span>
+        <span class=${`badge ${row.type}`}>${row.type === "none" ? "gone" : row.type ?? "?"}</span>
         <span class="name">${marked(row.key)}</span>
-        ${row.ttl > 0 && html`<small title="time to live">${span(row.ttl).split(" ")[0]}</small>`}</li>`)}
+        ${row.ttl > 0 && html`<small title="time to live">${timeLeft(row)}</small>`}</li>`)}
       <li role="presentation" style=${{ height: `${(rows.length - last) * ROW_PX}px` }}></li>
     </ul>
-    <p class="note foot" role="status">${summary()}</p></div>`;
+    <p class="note foot"><span role="status">${summary()}</span><span>listed at ${moment(listedAt)}</span></p></div>`;
+}
+
+/** A row's time to live. Another client may have extended it since the row was read. */
+function timeLeft({ ttl, readAt }) {
+  const seconds = Math.round((readAt + ttl - Date.now()) / 1000);
+  return seconds > 0 ? span(seconds * 1000) : "expired?";
 }

@@ -5,6 +5,7 @@
 import { html, useEffect, useState } from "./preact-htm-3.1.1.js";
 import { shards } from "./api.js";
 import { bytesOf, idOf, keyOf, wireOf } from "./bytes.js";
+import { keyCount } from "./format.js";
 import { NewKey } from "./key-dialogs.js";
 import { KeyList } from "./key-list.js";
 import { KINDS } from "./kinds.js";
@@ -29,7 +30,9 @@ export function Keys({ params, stats }) {
   const text = keyOf(params.prefix ?? ""), prefix = prefixOf(text);
   const name = params.key === undefined ? null : keyOf(params.key);
   const isOneShard = useLive(shards, 0).data?.length === 1;
-  const total = isOneShard && text === "" && !type ? stats.data?.keyspaces[database]?.keys : null;
+  const all = isOneShard && text === "" && !type && stats.data?.keyspaces[database]?.keys;
+  const total = all ? keyCount(all, stats.data) : null;
+  const [opened, setOpened] = useState(null);  // what the chosen key's last load has found
   const [isAdding, setAdding] = useState(false);
   const [version, setVersion] = useState(0);  // of the list: after a change it is reloaded
   const set = (changes, replace) => go("keys", { ...here().params, ...changes }, replace);
@@ -40,6 +43,10 @@ export function Keys({ params, stats }) {
   function changed(key) {
     setVersion((old) => old + 1);
     set({ key: key && idOf(key) });
+  }
+  function stopAdding(hasFailed) {
+    setAdding(false);
+    if (hasFailed) setVersion((old) => old + 1);
   }
   const listed = `${database} ${params.prefix} ${version}`;
   return html`<div class="part"><${Follower} stats=${stats.data} />
@@ -59,13 +66,13 @@ export function Keys({ params, stats }) {
       ${prefix !== null && html`<${Groups} key=${listed} prefix=${prefix}
         onChoose=${(group) => set({ prefix: idOf(textOf(group)) || undefined })} />`}
       <${KeyList} key=${`${listed} ${type}`} text=${text} type=${type} chosen=${params.key} total=${total}
-        onChoose=${(key, replace) => set({ key: idOf(key) }, replace)} />
+        opened=${opened} onChoose=${(key, replace) => set({ key: idOf(key) }, replace)} />
     </div>
     <div class="detail">${name === null
       ? html`<p class="empty">Choose a key: <kbd>↑</kbd> <kbd>↓</kbd>, or <kbd>/</kbd> to search.</p>`
       : html`<${Value} key=${`${database} ${params.key}`} name=${name} onBack=${() => set({ key: undefined })}
-          onMoved=${changed} />`}</div>
-    ${isAdding && html`<${NewKey} prefix=${prefix} onClose=${() => setAdding(false)} onDone=${changed} />`}
+          onMoved=${changed} onRead=${(found) => setOpened({ ...found, id: params.key })} />`}</div>
+    ${isAdding && html`<${NewKey} prefix=${prefix} onClose=${stopAdding} onDone=${changed} />`}
   </div></div>`;
 }
 

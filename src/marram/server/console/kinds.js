@@ -6,6 +6,7 @@
 //   complete  (key, rows) => the rows with what takes another request
 //   columns   of the table; cells(row, show) => what is in them; show() writes a stored string
 //   parts     row => its stored strings, each as [name or null, value], to search and to view
+//   id        row => its id, which the search also finds
 //   fields    of the form: [name, label, rows of a text area?]; an edit changes the last one
 //   edited    row => what that field holds
 //   add, edit, remove   => a plan (change.js). None changes the expiry of the key or of a field.
@@ -15,7 +16,9 @@ import { askAll } from "./api.js";
 import { span } from "./format.js";
 
 const IS_MEMBER = "That is a member already. Nothing was saved.";
-const HAS_CHANGED = "The element was changed or removed meanwhile. Nothing was changed: refresh the key.";
+const HAS_CHANGED = "The element was changed or removed meanwhile. Nothing was changed: cancel to see the key as it is now.";
+const HAS_MOVED = "The list has moved or changed, so another element may be at this index. " +
+  "Nothing was changed: cancel to see the list as it is now.";
 
 export const KINDS = {
   hash: {
@@ -49,7 +52,7 @@ export const KINDS = {
     count: "LLEN",
     page: (key, from, size) => ["LRANGE", key, from ?? 0, (from ?? 0) + size - 1],
     read: (items, from, size) => ({
-      rows: items.map((item, at) => [(from ?? 0) + at, item]),
+      rows: items.map((item, at) => [(from ?? 0) + at, item, items.slice(Math.max(0, at - 1), at), items.slice(at + 1, at + 2)]),
       next: items.length < size ? null : (from ?? 0) + size,
     }),
     columns: [["Index", "number"], ["Value", "code"]],
@@ -58,15 +61,10 @@ export const KINDS = {
     fields: [["value", "Value", 6]],
     edited: ([, value]) => value,
     add: (key, form) => ({ commands: [["RPUSH", key, form("value")]] }),
-    edit: (key, [at, value], text) => ({
-      checks: [[["LINDEX", key, at], value]], commands: [["LSET", key, at, text]],
-    }),
-    remove: (key, [at, value]) => {
+    edit: (key, row, text) => ({ checks: [isInPlace(key, row)], commands: [["LSET", key, row[0], text]] }),
+    remove: (key, row) => {
       const mark = crypto.getRandomValues(new Uint32Array(4)).join("-");  // no other element is this
-      return {
-        checks: [[["LINDEX", key, at], value, HAS_CHANGED]],
-        commands: [["LSET", key, at, mark], ["LREM", key, 1, mark]],
-      };
+      return { checks: [isInPlace(key, row)], commands: [["LSET", key, row[0], mark], ["LREM", key, 1, mark]] };
     },
   },
 
@@ -128,6 +126,7 @@ export const KINDS = {
     cells: ([id, flat], show) => [id, pairs(flat).map(([name, value]) =>
       html`<span class="pair-of"><i>${show(name)}</i>${show(value)}</span> `)],
     parts: ([, flat]) => pairs(flat),
+    id: ([id]) => id,
     fields: [["fields", "Fields, one per line: name=value", 5]],
     add: (key, form) => ({
       commands: [["XADD", key, "*", ...assigned(form("fields"))]],
@@ -137,6 +136,11 @@ export const KINDS = {
     }),
   },
 };
+
+/** The check for an element of a list. Its neighbours tell it from an equal element that has moved there. */
+function isInPlace(key, [at, value, before, after]) {
+  return [["LRANGE", key, at - before.length, at + after.length], [...before, value, ...after], HAS_MOVED];
+}
 
 function pairs(flat) {
   return flat.flatMap((item, at) => (at % 2 ? [] : [[item, flat[at + 1]]]));

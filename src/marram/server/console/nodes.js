@@ -2,9 +2,9 @@
 
 import { html, useRef } from "./preact-htm-3.1.1.js";
 import { askAll, request } from "./api.js";
-import { count, moment, size, span } from "./format.js";
+import { count, keyCount, moment, size, span } from "./format.js";
 import { noted, ranked } from "./health.js";
-import { Facts, Notice, Panel, Problem, Table, useLive } from "./parts.js";
+import { Facts, Live, Notice, Panel, Problem, Table, useLive } from "./parts.js";
 
 const SLOTS = 16384;
 const PATIENCE_MS = 3000;  // a frozen node must not hold up the figures of the others
@@ -13,17 +13,19 @@ const COLORS = ["green", "sand", "blue", "red", "plum", "teal"];
 export function Nodes({ stats }) {
   // A server that is in no cluster refuses the command. Ask only once: each refusal counts as an error.
   const isAlone = useRef(false);
-  const { data, error } = useLive(async () => {
+  const live = useLive(async () => {
     if (isAlone.current) return { group: null };
     const [status] = await askAll([["CLUSTER", "STATUS"]]);
     if (status.error && status.error.code !== "bad_request") throw Object.assign(new Error(), status.error);
     isAlone.current = Boolean(status.error);
     return { group: status.error ? null : JSON.parse(status) };
   }, 2000);
+  const { data, error } = live;
   if (!data) return error ? html`<${Problem} error=${error} />` : null;
-  return html`<div class="view"><${Problem} error=${error} />
+  return html`<div class="view"><${Live} of=${live}>
     ${data.group ? html`<${Cluster} found=${data.group} stats=${stats.data} />`
-      : stats.data && html`<${Replicas} replication=${stats.data.replication} />`}</div>`;
+      : stats.data ? html`<${Replicas} replication=${stats.data.replication} />`
+      : html`<${Problem} error=${stats.error} />`}<//></div>`;
 }
 
 function Cluster({ found, stats }) {
@@ -51,13 +53,13 @@ function Shard({ group, number, ownId, ownStats }) {
   const stats = { ...Object.fromEntries(data ?? []), [ownId]: ownStats };
   const links = stats[group.leader]?.replication?.replicas ?? [];
   function row(member) {
-    const { server, num_keys, data_bytes, refused } = stats[member.node] ?? {};
+    const { server, engine, num_keys, data_bytes, refused } = stats[member.node] ?? {};
     const lag = member.role === "leader" ? 0
       : member.lag ?? links.find((link) => link.node_id === member.node)?.lag_positions;
     return [
       html`<b>${addressOf(member, "resp")}</b> <small class="faint">${member.node.slice(0, 8)}</small>`,
       html`<span class=${`badge ${member.role}`}>${member.role}</span>`,
-      server?.version ?? "–", count(lag), count(num_keys), size(data_bytes),
+      server?.version ?? "–", count(lag), keyCount(num_keys, { engine }), size(data_bytes),
       !member.connected ? html`<span class="wrong">silent</span>`
         : refused ? html`<span class="faint" title=${refused.message}>gives no figures</span>` : "connected",
       member.node === ownId ? html`<span class="faint">this one</span>`
@@ -72,7 +74,7 @@ function Shard({ group, number, ownId, ownStats }) {
 
 /** [id, that node's GET /v1/stats], or [id, {refused}]. */
 async function statsOfNode(id) {
-  const asked = request("GET", `/v1/nodes/${id}/stats`, undefined, AbortSignal.timeout(PATIENCE_MS));
+  const asked = request("GET", `/v1/nodes/${id}/stats`, { timeoutMs: PATIENCE_MS });
   return [id, await asked.catch((refused) => ({ refused }))];
 }
 

@@ -3,25 +3,27 @@
 import { html, useRef } from "./preact-htm-3.1.1.js";
 import { request } from "./api.js";
 import { Chart } from "./chart.js";
-import { count, few, size, span } from "./format.js";
+import { count, few, keyCount, size, span } from "./format.js";
 import { noted, problemsOf } from "./health.js";
-import { Notice, Problem, useLive } from "./parts.js";
+import { Live, Notice, Problem, useLive } from "./parts.js";
 
 const KEPT = 900;
 
 export function Overview({ stats }) {
   const samples = useRecent();
-  if (stats.error && !stats.data) return html`<${Problem} error=${stats.error} />`;
-  if (!stats.data || !samples.data) return html`<p class="empty">Loading …</p>`;
+  if (!stats.data || !samples.data) {
+    const error = stats.error ?? samples.error;
+    return error ? html`<${Problem} error=${error} />` : html`<p class="empty">Loading …</p>`;
+  }
   const now = stats.data, recent = samples.data, times = recent.time_ms;
   const last = (name) => recent[name].at(-1);
   const problems = [...problemsOf(now), ...noted(now.server.notes)];
   const perSecond = (value) => `${few(value)}/s`;
-  return html`<div class="view">
+  return html`<div class="view"><${Live} of=${samples}>
     ${problems.map(({ text, kind }) => html`<${Notice} key=${text} kind=${kind}>${text}<//>`)}
     <div class="tiles">
       <${Tile} name="Commands" value=${few(last("commands_per_s"))} unit="per second" />
-      <${Tile} name="Keys" value=${count(now.num_keys)} unit=${`${size(now.data_bytes)} of data`} />
+      <${Tile} name="Keys" value=${keyCount(now.num_keys, now)} unit=${`${size(now.data_bytes)} of data`} />
       <${Tile} name="Memory" value=${size(last("resident_bytes"))} unit="resident" />
       <${Tile} name="Disk" value=${size(last("disk_bytes"))} unit=${`engine ${now.engine}`} />
       <${Tile} name="Clients" value=${count(now.server.connected_clients)}
@@ -48,7 +50,7 @@ export function Overview({ stats }) {
       <${Chart} title="Network, without HTTP and gRPC" times=${times} write=${sizePerSecond} lines=${[
         { name: "in", values: recent.received_bytes_per_s, color: "green" },
         { name: "out", values: recent.sent_bytes_per_s, color: "sand" }]} />
-    </div>` : html`<p class="empty">The charts begin in a few seconds.</p>`}</div>`;
+    </div>` : html`<p class="empty">The charts begin in a few seconds.</p>`}<//></div>`;
 }
 
 const sizePerSecond = Object.assign((bytes) => `${size(bytes)}/s`, { steps: size.steps });

@@ -1,33 +1,41 @@
 // Small parts that all views are made of.
+//
+// useLive() polls, and Live marks its data as old while the polls fail. Dialog and FormDialog keep
+// typed text (drafts.js).
 
-import { html, useEffect, useRef, useState } from "./preact-htm-3.1.1.js";
+import { createContext, html, useContext, useEffect, useRef, useState } from "./preact-htm-3.1.1.js";
+import { mayDiscard, useDraft } from "./drafts.js";
+import { moment } from "./format.js";
 
-/** What `load` gives, again every so often while the page is visible: {data, error, again}.
+/** True below a Live that has already said that its data is old. */
+const IsOld = createContext(false);
+
+/** What `load` gives, again every so often while the page is visible: {data, readAt, error, again}.
  *
  * everyMs: 0 for once; firstMs: when to begin, for what may soon be another thing.
+ * With an error, `data` is still that of the time `readAt`, so show it within Live.
  */
 export function useLive(load, everyMs, dependencies = [], firstMs = 0) {
-  const [state, setState] = useState({ data: null, error: null });
+  const [state, setState] = useState({ data: null, readAt: null, error: null });
   const turn = useRef(() => {});
   useEffect(() => {
-    let timer = 0, isOver = false, isAsking = false;
-    turn.current = async () => {
+    let timer = 0, isOver = false, newest = null;
+    async function poll() {
       clearTimeout(timer);
-      if (isOver || isAsking) return;
-      isAsking = true;
-      try {
-        const data = await load();
-        if (!isOver) setState({ data, error: null });
-      } catch (error) {
-        if (!isOver) setState((old) => ({ data: old.data, error }));
-      }
-      isAsking = false;
-      if (!isOver && !document.hidden && everyMs) timer = setTimeout(turn.current, everyMs);
-    };
-    const wake = () => document.hidden || !everyMs || turn.current();  // a reload would drop an edit
+      if (isOver) return;
+      // A load that is in flight may have read before a change, so only the newest load counts.
+      const own = newest = {};
+      const result = await load().then((data) => ({ data, readAt: Date.now(), error: null }), (error) => ({ error }));
+      if (isOver || own !== newest) return;
+      newest = null;
+      setState((old) => ({ ...old, ...result }));
+      if (!document.hidden && everyMs) timer = setTimeout(poll, everyMs);
+    }
+    turn.current = poll;
+    const wake = () => document.hidden || !everyMs || newest || poll();
     document.addEventListener("visibilitychange", wake);
-    if (firstMs) timer = setTimeout(turn.current, firstMs);
-    else turn.current();
+    if (firstMs) timer = setTimeout(poll, firstMs);
+    else poll();
     return () => {
       isOver = true;
       clearTimeout(timer);
@@ -35,6 +43,22 @@ export function useLive(load, everyMs, dependencies = [], firstMs = 0) {
     };
   }, [everyMs, ...dependencies]);
   return { ...state, again: () => turn.current() };
+}
+
+/** Shows data of useLive(). After a failed load, one notice gives its age, and the data is dimmed. */
+export function Live({ of: { error, readAt }, children }) {
+  const isSaid = useContext(IsOld);
+  return html`${error && !isSaid && html`<${Problem} error=${error} since=${readAt} />`}
+    <${IsOld.Provider} value=${isSaid || Boolean(error)}>${children}<//>`;
+}
+
+/** Draws the component again every so often, for the times that it counts down. */
+export function useTicks(everyMs) {
+  const [, setTicks] = useState(0);
+  useEffect(() => {
+    const timer = setInterval(() => setTicks((old) => old + 1), everyMs);
+    return () => clearInterval(timer);
+  }, []);
 }
 
 /** A part of a view with a heading. */
@@ -64,55 +88,100 @@ export function Table({ columns, rows, empty = "Nothing here.", label }) {
       <td class=${columns[at][1]}>${cell}</td>`)}</tr>`)}</tbody></table></div>`;
 }
 
-/** Something went wrong, or should be known. kind: "bad", "warning" or "good". */
-export function Notice({ kind = "bad", children }) {
-  return html`<div class=${`notice ${kind}`} role=${kind === "bad" ? "alert" : "status"}>
-    ${children}</div>`;
+/** Something went wrong, or should be known. kind: "bad", "warning" or "good".
+ *
+ * since: all that follows the notice was read at this time, and may have changed.
+ */
+export function Notice({ kind = "bad", since, children }) {
+  if (useContext(IsOld) && kind === "good") return null;
+  return html`<div class=${`notice ${kind}${since ? " old" : ""}`} role=${kind === "bad" ? "alert" : "status"}>
+    ${children}${since && html` <b>What you see is from ${moment(since)}.</b>`}</div>`;
 }
 
-/** What a refusal means for the user of the console. One that `isShown` elsewhere is left out. */
-export function Problem({ error }) {
-  if (!error || error.isShown) return null;
+/** What a refusal means for the user of the console. since: as for Notice. */
+export function Problem({ error, since }) {
+  const isSaid = useContext(IsOld);
+  if (!error || (isSaid && error.code === "silent")) return null;
   if (error.code === "forbidden") {
-    return html`<${Notice} kind="warning">You have no permission: ${error.message}<//>`;
+    return html`<${Notice} kind="warning" since=${since}>You have no permission: ${error.message}<//>`;
   }
-  if (!error.primary) return html`<${Notice}>${error.message}<//>`;
-  return html`<${Notice}>Nothing was changed, because another server is in charge of this key. Use the console
-    ${" "}at <a href=${`${location.protocol}//${error.primary}/${location.hash}`}>${error.primary}</a>.<//>`;
+  if (!error.primary) return html`<${Notice} since=${since}>${error.message}<//>`;
+  return html`<${Notice} since=${since}>Nothing was changed, because another server is in charge of this key. Use the
+    ${" "}console at <a href=${`${location.protocol}//${error.primary}/${location.hash}`}>${error.primary}</a>.<//>`;
 }
 
-/** A window in front of the page; Escape closes it. */
-export function Dialog({ title, onClose, children }) {
-  const window = useRef(null);
+/** A window in front of the page. Escape and a click beside it close it, if mayClose() agrees. */
+export function Dialog({ title, mayClose = () => true, onClose, children }) {
+  const window = useRef(null), pressed = useRef(null);
   useEffect(() => {
     window.current.showModal();
-    const first = "form :is(input, textarea, select):not([readonly]), form button.main, form button.danger";
-    window.current.querySelector(first)?.focus();
+    // A dangerous button gets no focus, or a second Enter would press it.
+    window.current.querySelector("form :is(input, textarea, select):not([readonly]), form button.main")?.focus();
   }, []);
-  return html`<dialog ref=${window} onClose=${onClose} aria-label=${title}
-    onClick=${(event) => event.target === window.current && onClose()}>
+  const close = () => mayClose() && onClose();
+  // A selection that is dragged out of the window also ends with a click beside it.
+  const isBeside = (event) => event.target === window.current && pressed.current === window.current;
+  // A page cannot always prevent that Escape closes the window, so the window is opened again.
+  return html`<dialog ref=${window} aria-label=${title}
+    onClose=${() => (mayClose() ? onClose() : window.current.showModal())}
+    onPointerDown=${(event) => { pressed.current = event.target; }} onClick=${(event) => isBeside(event) && close()}>
     <div class="inside"><header><h2>${title}</h2>
-      <button type="button" class="quiet" aria-label="Close" onClick=${onClose}>✕</button></header>
-    ${children}</div></dialog>`;
+      <button type="button" class="quiet" aria-label="Close" onClick=${close}>✕</button></header>
+    <${IsOld.Provider} value=${false}>${children}<//></div></dialog>`;
 }
 
-/** A form in a window. save(): a promise; what it refuses is shown, and the window stays. */
-export function FormDialog({ title, verb, isDangerous, save, onClose, children }) {
-  const [state, setState] = useState({ error: null, isBusy: false });
-  async function submit(event) {
-    event.preventDefault();
-    setState({ error: null, isBusy: true });
-    try {
-      await save(new FormData(event.target));
-      onClose();
-    } catch (error) {
-      setState({ error, isBusy: false });
-    }
+/** Runs one attempt to save at a time: {attempt, error, isBusy, hasFailed}. attempt(work) never throws. */
+export function useAttempts() {
+  const [state, setState] = useState({ error: null, isBusy: false, hasFailed: false });
+  const isRunning = useRef(false);  // unlike the state, it is set before the next event
+  async function attempt(work) {
+    if (isRunning.current) return;
+    isRunning.current = true;
+    setState((old) => ({ ...old, error: null, isBusy: true }));
+    const error = await work().then(() => null, (thrown) => thrown);
+    isRunning.current = false;
+    setState({ error, isBusy: false, hasFailed: error !== null });
   }
-  return html`<${Dialog} title=${title} onClose=${onClose}>
-    <form onSubmit=${submit}>${children}<${Problem} error=${state.error} />
-      <footer><button type="button" onClick=${onClose}>Cancel</button>
-        <button class=${isDangerous ? "danger" : "main"} disabled=${state.isBusy}>${verb}</button>
+  return { ...state, attempt };
+}
+
+/** A refusal that the user may override. detail: elements that show more than the message. */
+export class Warning extends Error {
+  constructor(message, detail) {
+    super(message);
+    this.detail = detail;
+  }
+}
+
+/** Why an attempt has failed. Only the button of a Warning overrides it, never a second Save. */
+export function Failure({ error, verb, onInsist }) {
+  if (!(error instanceof Warning)) return html`<${Problem} error=${error} />`;
+  return html`<${Notice} kind="warning">${error.message}${error.detail}
+    <button type="button" class="anyway" onClick=${onInsist}>${verb} anyway</button><//>`;
+}
+
+/** A form in a window, which stays until the outcome of saving is known.
+ *
+ * save(form, insists): a promise; what it refuses is shown. insists: the user overrides a Warning.
+ * onDone(): after saving. onClose(hasFailed): after a failure, the data behind the window may be old.
+ */
+export function FormDialog({ title, verb, isDangerous, save, onDone, onClose, children }) {
+  const { attempt, error, isBusy, hasFailed } = useAttempts();
+  const form = useRef(null), isTyped = useRef(false);
+  useDraft(() => isTyped.current);
+  const submit = (insists) => attempt(async () => {
+    await save(new FormData(form.current), insists);
+    isTyped.current = false;
+    await onDone();
+    onClose(false);
+  });
+  const close = () => onClose(hasFailed);
+  return html`<${Dialog} title=${title} mayClose=${() => !isBusy && mayDiscard(isTyped.current)} onClose=${close}>
+    <form ref=${form} onInput=${() => { isTyped.current = true; }}
+      onSubmit=${(event) => { event.preventDefault(); submit(false); }}>
+      ${children}<${Failure} error=${error} verb=${verb} onInsist=${() => form.current.reportValidity() && submit(true)} />
+      <footer><button type="button" disabled=${isBusy} onClick=${close}>Cancel</button>
+        <button class=${isDangerous ? "danger" : "main"} disabled=${isBusy}>${verb}</button>
       </footer></form><//>`;
 }
 

@@ -1,18 +1,20 @@
 // The Queues view: the figures of all job queues, or the jobs and schedules of one.
 //
-// The URL has the queue, the state and the database. Revive and Drop send steps
-// (commands/queue_steps.py), which change a job only if it is still in the state that is shown.
+// The URL has the queue, the state, the database, and the dead job after which the list begins.
+// Revive and Drop send steps (commands/queue_steps.py), which change a job only if it is still in
+// the state that is shown.
 
 import { html, useState } from "./preact-htm-3.1.1.js";
-import { ask, askAll, request, shards } from "./api.js";
+import { askAll, perform, request, shards } from "./api.js";
 import { bytesOf, idOf, keyOf, wireOf } from "./bytes.js";
 import { count, many, moment, span } from "./format.js";
 import { Databases } from "./keys.js";
-import { FormDialog, Notice, Panel, Problem, Table, useLive } from "./parts.js";
+import { FormDialog, Live, Notice, Panel, Problem, Table, useLive } from "./parts.js";
 import { go, here, linkOf } from "./route.js";
 import { marked } from "./text.js";
 
 const EVERY_MS = 3000;
+const JOBS_MAX = 100;  // in one answer of GET /v1/queues
 const VALUE_BYTES = 120;  // of a value in the list; the Keys view shows all of it
 const STATES = {
   ready: "Ready jobs wait for a worker.",
@@ -23,13 +25,14 @@ const STATES = {
 };
 
 export function Queues({ params, stats }) {
-  const { database = "0", queue, state } = params;
+  const { database = "0", queue, state, after } = params;
   if (queue === undefined) return html`<${All} key=${database} database=${database} stats=${stats.data} />`;
-  return html`<${One} key=${`${database} ${queue}`} id=${queue} state=${Object.hasOwn(STATES, state) ? state : "ready"} />`;
+  return html`<${One} key=${`${database} ${queue}`} id=${queue} after=${after}
+    state=${Object.hasOwn(STATES, state) ? state : "ready"} />`;
 }
 
 function All({ database, stats }) {
-  const { data, error } = useLive(() => fromAllShards(""), EVERY_MS);
+  const live = useLive(() => fromAllShards(""), EVERY_MS), { data, error } = live;
   if (!data) return html`<${Problem} error=${error} />`;
   const rows = data.queues.map((queue) => [
     html`<a href=${linkTo(queue.name, Object.keys(STATES).find((state) => queue.jobs[state]))}>
@@ -39,12 +42,12 @@ function All({ database, stats }) {
     html`<span title=${queue.longest_worker}>${seconds(queue.longest_running_s)}</span>`,
   ]);
   const headings = [...Object.keys(STATES).map(capital), "Oldest wait", "Longest run"];
-  return html`<div class="view"><${Gaps} error=${error} data=${data} />
+  return html`<div class="view"><${Live} of=${live}><${Gaps} data=${data} />
     <${Panel} title="Jobs" note="by queue and state" actions=${html`<${Databases} now=${database} stats=${stats}
       onChoose=${(number) => go("queues", { database: number === "0" ? undefined : number })} />`}>
       <${Table} label="Queues" rows=${rows} empty="No queue has jobs or schedules."
         columns=${[["Queue"], ...headings.map((heading) => [heading, "number"])]} /><//>
-    <${Schedules} queues=${data.queues} /></div>`;
+    <${Schedules} queues=${data.queues} /><//></div>`;
 }
 
 function Count({ queue, state }) {
@@ -54,25 +57,35 @@ function Count({ queue, state }) {
     aria-label=${`${many(number, `${state} job`)} of ${queue.name}`}>${count(number)}</a>`;
 }
 
-function One({ id, state }) {
+function One({ id, state, after }) {
   const [changing, setChanging] = useState(null);
   const name = keyOf(id);
-  const { data, error, again } = useLive(() => jobsOf(name, state), EVERY_MS, [state]);
+  const live = useLive(() => jobsOf(name, state, after), EVERY_MS, [state, after]), { data, error, again } = live;
   if (!data) return html`<${Problem} error=${error} />`;
   const [queue] = data.queues, total = queue?.jobs[data.state] ?? 0;
   const columns = columnsOf(name, data.state, (verb, job) => setChanging({ verb, job }));
-  return html`<div class="view"><${Gaps} error=${error} data=${data} />
+  return html`<div class="view"><${Live} of=${live}><${Gaps} data=${data} />
     ${queue && isUnserved(queue) && html`<${Notice} kind="warning">Jobs are waiting, and no worker is running one.
       ${queue.oldest_ready_s > 0 && ` The oldest was due ${seconds(queue.oldest_ready_s)} ago.`}<//>`}
     <${Panel} title=${html`<a href=${linkTo()}>All queues</a> / ${marked(name)}`}
       actions=${html`<span class="choice" role="group" aria-label="State">${Object.keys(STATES).map((each) => html`
-        <button key=${each} aria-pressed=${each === data.state} onClick=${() => go("queues", { ...here().params, state: each }, true)}>
+        <button key=${each} aria-pressed=${each === data.state} onClick=${() => go("queues", { ...here().params, state: each, after: undefined }, true)}>
           ${capital(each)} <b>${count(queue?.jobs[each] ?? 0)}</b></button>`)}</span>`}>
-      <p class="hint">${STATES[data.state]}${total > data.jobs.length && ` These are the first ${data.jobs.length}.`}</p>
-      <${Table} label="Jobs" columns=${columns} empty=${`No job is ${data.state}.`}
+      <p class="hint">${STATES[data.state]}<${Pages} ...${data} total=${total} /></p>
+      <${Table} label="Jobs" columns=${columns} empty=${`No ${data.after ? "further " : ""}job is ${data.state}.`}
         rows=${data.jobs.map((job) => columns.map(([, , cell]) => cell(job)))} /><//>
-    <${Schedules} queues=${data.queues} />
-    ${changing && html`<${Change} name=${name} ...${changing} onDone=${again} onClose=${() => setChanging(null)} />`}</div>`;
+    <${Schedules} queues=${data.queues} /><//>
+    ${changing && html`<${Change} name=${name} ...${changing} onDone=${again}
+      onClose=${(hasFailed) => { setChanging(null); if (hasFailed) again(); }} />`}</div>`;
+}
+
+/** Which of the jobs are listed. Dead jobs stay until they are handled, so all of them can be reached. */
+function Pages({ state, after, jobs, total }) {
+  if (!after && total <= jobs.length) return null;
+  const link = (id, text) => html` <a href=${linkOf("queues", { ...here().params, after: id })}>${text}</a>`;
+  return html` These are ${after ? `${jobs.length} of the later ones` : `the first ${jobs.length}`}.
+    ${after && link(undefined, "First page")}
+    ${state === "dead" && jobs.length === JOBS_MAX && link(idOf(jobs.at(-1).id), "Next page")}`;
 }
 
 /** [[heading, kind, cell(job)], ...] for the jobs in one state. */
@@ -98,11 +111,11 @@ function Change({ name, verb, job, onDone, onClose }) {
   async function save() {
     const listed = [job.state, job.due_ms ?? 0, job.attempts];
     const [step, ...rest] = isDrop ? ["drop-listed", job.id, ...listed] : ["revive", job.id];
-    const reply = await ask(["STEP", rootOf(name), step, Date.now(), 0, ...rest]);
-    onDone();
+    const reply = await perform(["STEP", rootOf(name), step, Date.now(), 0, ...rest]);
     if (reply[0] !== "ok") throw new Error(`This job is no longer ${job.state}, so nothing was changed.`);
   }
-  return html`<${FormDialog} title=${`${verb} this job?`} verb=${verb} isDangerous=${isDrop} save=${save} onClose=${onClose}>
+  return html`<${FormDialog} title=${`${verb} this job?`} verb=${verb} isDangerous=${isDrop} save=${save}
+      onDone=${onDone} onClose=${onClose}>
     <p><code class="faint">${marked(job.id)}</code><br /><code>${marked(job.value)}${job.isCut && "…"}</code></p>
     <p>${isDrop ? "It is deleted for good. A handler that runs it is not interrupted." : "It gets one more attempt."}</p><//>`;
 }
@@ -114,10 +127,9 @@ function Schedules({ queues }) {
     <${Table} label="Schedules" rows=${rows} columns=${[["Schedule"], ["Queue"], ["Last fired", "number"]]} /><//>`;
 }
 
-/** Why what is shown may be old or incomplete. */
-function Gaps({ error, data }) {
-  return html`<${Problem} error=${error} />${data.gaps.map((gap) => html`
-    <${Notice} kind="warning">This list is incomplete: ${gap}<//>`)}`;
+/** Why what is shown is incomplete. */
+function Gaps({ data }) {
+  return data.gaps.map((gap) => html`<${Notice} kind="warning">This list is incomplete: ${gap}<//>`);
 }
 
 /** {queues, jobs, gaps}: what GET /v1/queues answers on all shards. Throws Refused if none answers. */
@@ -134,12 +146,12 @@ async function fromAllShards(query) {
 }
 
 /** The same for one queue, with the beginning of each job's value. */
-async function jobsOf(name, state) {
-  const found = await fromAllShards(`&name=${idOf(name)}&state=${state}`);
+async function jobsOf(name, state, after) {
+  const found = await fromAllShards(`&name=${idOf(name)}&state=${state}${after ? `&after=${after}` : ""}`);
   const values = await askAll(found.jobs.map((job) => ["GETRANGE", valueKey(name, job), 0, VALUE_BYTES]));
   const refused = values.find((value) => value.error);
   if (refused) throw refused.error;
-  return { ...found, state, jobs: found.jobs.map((job, at) => ({ ...job, ...beginningOf(values[at]) })) };
+  return { ...found, state, after, jobs: found.jobs.map((job, at) => ({ ...job, ...beginningOf(values[at]) })) };
 }
 
 /** {value, isCut}. Text is not cut within a character, which would turn it into bytes. */

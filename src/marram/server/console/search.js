@@ -22,7 +22,7 @@ export function textOf(prefix) {
   return binaryOf(prefix).includes("*") ? patternOf(prefix) : prefix;
 }
 
-/** Yields lists of {key, type, ttl}, which may be empty. onError: a shard's keys are missing. */
+/** Yields lists of {key, type, ttl, readAt}, which may be empty. onError: a shard's keys are missing. */
 export async function* findKeys(text, type, onError) {
   let sources = (await shards()).map((shard) => ({ pages: pagesOf(shard, text, type), rows: [] }));
   while (sources.length) {
@@ -45,7 +45,8 @@ async function* pagesOf(shard, text, type) {
   for await (const keys of pages) {
     const about = await askAll(keys.flatMap((key) => [["TYPE", key], ["PTTL", key]]), shard);
     const known = about.map((reply) => (reply.error ? null : reply));
-    yield keys.map((key, at) => ({ key, order: binaryOf(key), type: known[2 * at], ttl: known[2 * at + 1] }));
+    const readAt = Date.now();
+    yield keys.map((key, at) => ({ key, readAt, order: binaryOf(key), type: known[2 * at], ttl: known[2 * at + 1] }));
   }
 }
 

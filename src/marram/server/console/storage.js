@@ -1,9 +1,12 @@
 // What is on disk, and what is done about it: log, checkpoints, levels, compactions.
 
 import { html, useState } from "./preact-htm-3.1.1.js";
-import { ask, request } from "./api.js";
-import { count, moment, size, span } from "./format.js";
+import { perform, request } from "./api.js";
+import { count, keyCount, moment, size, span } from "./format.js";
 import { Facts, Notice, Panel, Problem, Share, Table } from "./parts.js";
+
+// A checkpoint or a compaction of a large store takes long.
+const UPKEEP = { writes: true, timeoutMs: 3_600_000 };
 
 export function Storage({ stats }) {
   const [work, setWork] = useState({ name: "", done: "", error: null });
@@ -25,7 +28,7 @@ export function Storage({ stats }) {
     ${work.done && html`<${Notice} kind="good">${work.done}<//>`}
     <div class="pair">
       <${Panel} title="Log" note="what a restart replays"
-        actions=${button("Checkpoint", () => request("POST", "/v1/checkpoint"))}>
+        actions=${button("Checkpoint", () => request("POST", "/v1/checkpoint", UPKEEP))}>
         <${Facts} rows=${[
           ["Size", size(log.bytes)],
           ["Batches", count(log.batches)],
@@ -50,7 +53,7 @@ export function Storage({ stats }) {
       <${Table} label="Databases" columns=${[["Number"], ["Keys", "number"],
         ["Expiring", "number"], ["Keys and values", "number"]]}
         rows=${Object.entries(stats.data.keyspaces).map(([number, space]) =>
-          [number, count(space.keys), count(space.volatile_keys), size(space.data_bytes)])} /><//></div>`;
+          [number, keyCount(space.keys, stats.data), keyCount(space.volatile_keys, stats.data), size(space.data_bytes)])} /><//></div>`;
 }
 
 function Tables({ lsm, button }) {
@@ -67,8 +70,8 @@ function Tables({ lsm, button }) {
           count(level.tables), count(level.rows), count(level.tombstones)])} /><//>
     <div class="pair">
       <${Panel} title="Compactions" actions=${html`
-        ${button("Compact", () => request("POST", "/v1/compact"))}
-        ${button(pause === "PAUSE" ? "Pause" : "Resume", () => ask(["COMPACT", pause]))}`}>
+        ${button("Compact", () => request("POST", "/v1/compact", UPKEEP))}
+        ${button(pause === "PAUSE" ? "Pause" : "Resume", () => perform(["COMPACT", pause]))}`}>
         <${Facts} rows=${[
           ["Now", compaction.paused ? "paused" : compaction.running || "idle"],
           ["Owed", size(lsm.compaction_debt_bytes)],

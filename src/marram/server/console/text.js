@@ -6,9 +6,12 @@
 import { html } from "./preact-htm-3.1.1.js";
 import { bytesOf, hex, wireOf } from "./bytes.js";
 
-// U+FE0F can be seen: it turns the character before it into an emoji.
-const UNSEEN = /((?:(?![ \ufe0f])[\p{DI}\p{Cc}\p{Cf}\p{Cs}\p{Z}])+)/u;
-const UNSEEN_IN_LINES = /((?:(?![ \ufe0f\n\t])[\p{DI}\p{Cc}\p{Cf}\p{Cs}\p{Z}])+)/u;
+// U+FE0F can be seen: it turns the character before it into an emoji. So can U+200D between two
+// emoji, which it joins.
+const JOINER = String.raw`(?<=\p{ExtPict}[\ufe0f\p{EMod}]?)\u200d\p{ExtPict}`;
+const unseenBut = (seen) => new RegExp(String.raw`((?:(?![ \ufe0f${seen}]|${JOINER})[\p{DI}\p{Cc}\p{Cf}\p{Cs}\p{Z}])+)`, "u");
+const UNSEEN = unseenBut("");
+const UNSEEN_IN_LINES = unseenBut("\n\t");
 const NOT_ASCII = /([^ -~]+)/;
 const ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
 const MARKS_MAX = 5000;  // more elements than that would stall the page
