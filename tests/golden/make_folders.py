@@ -1,6 +1,6 @@
 """Writes folders-0.10.0.tar.xz: folders of periodic backups, as that release has made them.
 
-    cd RELEASE && PYTHONPATH=src:. python CHECKOUT/tests/golden/make_folders.py
+Run this file in a checkout of that release, with PYTHONPATH=src:. and MARRAM_PURE=1.
 
 Each folder has a life on the simulated disk. `points.json` lists the points that each of its runs
 has promised: the backup, the time, the position, and the keys.
