@@ -1,7 +1,7 @@
 # Three nodes of one shard, each with a volume of its own: any one may fail.
 #
 #   kubectl create secret generic marram --from-literal=password=...
-#   kubectl apply -f marram.yaml
+#   kubectl apply -k .                  # or `-f marram.yaml`, whose pods may share a machine
 #   kubectl apply -f podmonitor.yaml    # if the Prometheus Operator is installed
 #
 # docs/kubernetes.md says how to connect, set options, scale, change the password, back up, restore
@@ -21,6 +21,18 @@ spec:
     - {name: http, port: 7380}
     - {name: frame, port: 7381}
     - {name: grpc, port: 7382}
+---
+# One address for HTTP and gRPC, which every node answers. It leads only to pods that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: marram-api
+  labels: {app: marram}
+spec:
+  selector: {app: marram}
+  ports:
+    - {name: http, port: 7380, targetPort: http}
+    - {name: grpc, port: 7382, targetPort: grpc}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -57,7 +69,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
-        podAntiAffinity:
+        podAntiAffinity:  # kustomization.yaml makes this a requirement
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
@@ -89,6 +101,8 @@ spec:
             - name: MARRAM_ALLOWED_HOSTS  # for HTTP; the announced name and addresses always pass
               value: >-
                 marram, marram.$(NAMESPACE), marram.$(NAMESPACE).svc, marram.$(NAMESPACE).svc.cluster.local,
+                marram-api, marram-api.$(NAMESPACE), marram-api.$(NAMESPACE).svc,
+                marram-api.$(NAMESPACE).svc.cluster.local,
                 $(POD).marram, $(POD).marram.$(NAMESPACE), $(POD).marram.$(NAMESPACE).svc.cluster.local
           ports:
             - {name: resp, containerPort: 7379}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -17,7 +18,8 @@ from tests.ports import free_port
 from tests.server.serving import Running
 from tests.server.test_tls import Office
 
-MANIFEST = (Path(__file__).parents[2] / "deploy/kubernetes/marram.yaml").read_text()
+FOLDER = Path(__file__).parents[2] / "deploy/kubernetes"
+MANIFEST = (FOLDER / "marram.yaml").read_text()
 
 
 def variables_of(pod: int) -> dict[str, str]:
@@ -98,3 +100,21 @@ def test_a_pod_uses_its_frame_port_and_names_that_every_namespace_resolves() -> 
 
 def test_the_pods_start_together_because_none_is_ready_alone() -> None:
     assert "\n  podManagementPolicy: Parallel\n" in MANIFEST
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("kubectl"), reason="it needs kubectl")
+def test_only_a_new_installation_requires_a_machine_for_each_pod() -> None:
+    """An earlier installation is upgraded by the manifest alone, and its pods may share one."""
+    built = subprocess.check_output(["kubectl", "kustomize", FOLDER], text=True)
+    assert re.search(r"podAntiAffinity:\n +requiredDuringScheduling", built)
+    assert "requiredDuringScheduling" not in MANIFEST
+
+
+def test_the_pods_answer_to_the_names_of_the_service_for_http_and_grpc() -> None:
+    (service,) = [each for each in MANIFEST.split("\n---\n") if "\n  name: marram-api\n" in each]
+    assert re.findall(r"targetPort: (\w+)", service) == ["http", "grpc"]
+    assert "clusterIP: None" not in service
+    (names,) = re.findall(r"MARRAM_ALLOWED_HOSTS.*\n +value: >-\n((?: {16}.+\n)+)", MANIFEST)
+    ends = "", ".$(NAMESPACE)", ".$(NAMESPACE).svc", ".$(NAMESPACE).svc.cluster.local"
+    assert {f"marram-api{end}" for end in ends} <= {name.strip() for name in names.split(",")}
