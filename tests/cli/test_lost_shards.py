@@ -416,11 +416,55 @@ def test_a_shard_is_not_given_up_while_another_one_is_down(
 ) -> None:
     first, second = shards
     lost = id_of(second)
-    with group(tmp_path / "three", first):
+    with group(tmp_path / "three", first) as third:
         await_groups(first, 3)
+        take(third, range(16000, 16384))
+        await_rest(first, second, third)
     second.stop()
     done = cli("cluster", "remove", "--connect", address_of(first), lost, "--force", "--yes")
     assert "has no leader that answers" in done.error
+
+
+def test_two_lost_shards_without_slots_block_no_recovery(cli: Cli, tmp_path: Path) -> None:
+    with group(tmp_path / "a") as first, ExitStack() as stack:
+        others = [stack.enter_context(group(tmp_path / name, first)) for name in "bc"]
+        await_groups(first, 3)
+        ask(first, "SET", "k", "v")
+        lost, copy = list(map(id_of, others)), copy_of(first, tmp_path / "backup")
+    cli.ok("restore", copy, "--dir", tmp_path / "new/data")
+    assert cli("cluster", "recover", "--dir", tmp_path / "new/data", "--yes").code == 0
+    with group(tmp_path / "new") as recovered:
+        until(lambda: ask(recovered, "CLUSTER", "FEED"), "the shard to have a leader")
+        for shard in lost:
+            assert ask(recovered, "GET", "k").code == "CLUSTERDOWN"
+            at = "--connect", address_of(recovered)
+            cli.ok("cluster", "remove", *at, shard, "--force", "--yes")
+        until(lambda: ask(recovered, "GET", "k") == b"v", "the shard to serve")
+
+
+def test_a_recovered_shard_waits_for_the_shard_that_recover_has_met(
+    cli: Cli, tmp_path: Path
+) -> None:
+    """Its backup is older than the other shard, and it is started without --shard."""
+    with ExitStack() as stack:
+        first = stack.enter_context(group(tmp_path / "a"))
+        ask(first, "SET", LOW.decode(), "old")
+        copy = copy_of(first, tmp_path / "backup")
+        second = stack.enter_context(group(tmp_path / "b", first))
+        await_groups(second, 2)
+        take(second, range(8192))
+        await_rest(first, second)
+        ask(second, "SET", LOW.decode(), "new")
+        first.stop()
+        cli.ok("restore", copy, "--dir", tmp_path / "new/data")
+        at = "--connect", address_of(second)
+        cli.ok("cluster", "recover", "--dir", tmp_path / "new/data", *at, "--yes")
+        recovered = stack.enter_context(group(tmp_path / "new"))
+        until(lambda: ask(recovered, "CLUSTER", "FEED"), "the shard to have a leader")
+        assert ask(recovered, "SET", LOW.decode(), "lost").code in ("CLUSTERDOWN", "MOVED")
+        await_rest(recovered, second)
+        assert (ask(recovered, "SET", HIGH.decode(), "v"), reasons(cli, second)) == (OK, [])
+        assert ask(second, "GET", LOW.decode()) == b"new"
 
 
 def test_ids_may_be_padded_as_the_redis_commands_give_them(cli: Cli, tmp_path: Path) -> None:

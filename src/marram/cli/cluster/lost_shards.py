@@ -63,6 +63,26 @@ def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[
     return bool(shards or replaces)
 
 
+def contact_of(login: Target, peers: list[str], found: Survivor) -> str:
+    """Return the frame addresses of the first other shard that runs at `peers`, with commas.
+
+    Returns "" unless a node there belongs to another shard of the cluster of `found`.
+    """
+    own_ids = {found.roster.shard_id, *found.roster.before}
+    for address, report in _reports(login, peers):
+        shard = report["groups"][0]
+        if bytes.fromhex(shard["id"]) in own_ids or own_ids.isdisjoint(map_in(report).ids):
+            continue
+        frames = (read_addresses(node["address"]).get("frame") for node in shard["members"])
+        # A node that announces 0.0.0.0 is known only by the host that the operator has given.
+        reached = split_address(address)[0]
+        return ",".join(
+            join_address(reached if host in WILDCARDS else host, port)
+            for host, port in map(split_address, filter(None, frames))
+        )
+    return ""
+
+
 def knows_only_wildcards(found: Survivor) -> bool:
     """Whether a survivor has other nodes, but knows them all only by addresses such as 0.0.0.0."""
     others = _addresses(at for node, at in found.roster.addresses.items() if node != found.node_id)
@@ -73,19 +93,25 @@ def heir_of(server: Target, found: Json, lost: Json) -> Json:
     """Return the shard that is to get the slots of `lost`: the shard with the fewest slots.
 
     found: the result of ask_status(). Raises InvalidArgument unless `lost` is down, and all other
-    shards answer.
+    shards with slots answer. The heir serves the slots only once the silent shards without slots
+    have answered or are given up too, because these may have got slots meanwhile (catch_up.py).
     """
     others: list[Json] = [shard for shard in found["groups"] if shard["id"] != lost["id"]]
     nodes = _addresses(node["address"] for node in lost["members"])
     _check_down(server, {lost["id"]}, [*(join_address(*host) for host in server.hosts), *nodes])
+    led: list[Json] = []
     for shard in others:
-        if not any(_leads(report, shard["id"]) for _, report in _reports(server, leaders(shard))):
+        if any(_leads(report, shard["id"]) for _, report in _reports(server, leaders(shard))):
+            led.append(shard)
+        elif shard["slots"] or shard is found["groups"][0]:
             raise InvalidArgument(
                 f"shard {shard['id'][:8]} has no leader that answers, and it may have some of the "
                 "lost shard's slots: start or recover it first. If it is recovered already, give "
                 "--connect its new node"
             )
-    return min(others, key=lambda shard: len(slots_of(shard)))
+    if not led:
+        raise InvalidArgument("no other shard has a leader that answers: start or recover one")
+    return min(led, key=lambda shard: len(slots_of(shard)))
 
 
 def check_drained(found: Json, shard: Json) -> None:
