@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
@@ -18,11 +19,13 @@ import marram
 from marram.foundation.coding.event import without_marks
 from marram.foundation.coding.slots import SLOTS
 from marram.foundation.protocol.replies import OK
+from marram.server import process
 from marram.server.listeners import forward
 from marram.server.node import rows
+from marram.server.sockets.budget import forwarded_max
 from tests.api.client.spread import await_groups, await_rest, await_voters, take
 from tests.polling import DEADLINE_S, until
-from tests.server.serving import GatedEnv, Running, serving
+from tests.server.serving import GatedEnv, Running, config_for, serving
 from tests.server.test_grpc import (
     BatchRequest,
     DeleteRequest,
@@ -36,6 +39,7 @@ from tests.server.test_grpc import (
     refusal,
 )
 from tests.server.test_http import Web
+from tests.server.test_tls import Office
 from tests.server.two_shards import follower_of, name_on, two_shards
 
 pytestmark = pytest.mark.slow
@@ -319,7 +323,39 @@ def test_a_leader_that_lacks_the_command_leaves_the_redirect(
         assert web.ask("GET", "/v1/kv?prefix=older").body["items"] == []
 
 
+def test_a_node_forwards_with_its_own_tls_context_and_any_password(tmp_path: Path) -> None:
+    office = Office(tmp_path)
+    own = office.issue("node")
+    files = {"tls_cert": own["cert"], "tls_key": own["key"], "tls_ca": office.ca}
+    with (
+        serving(tmp_path / "a", cluster="new", **PORTS, **files) as leader,
+        follower_of(leader, tmp_path / "b", **files) as follower,
+    ):
+        leader.ca = follower.ca = office.ca
+        with leader.connect() as client:
+            assert client.ask(b"ACL", b"SETUSER", b"app", b"on", b">\xff", b"~*", b"+set") == OK
+        until(lambda: follower.server.node.users.get("app"), "the user to be copied")
+        # A renewal has gone wrong, so the server keeps the context that it has.
+        Path(own["key"]).write_text("")
+        with Web(follower) as web:
+            header = "Basic " + base64.b64encode(b"app:\xff").decode()
+            assert web.ask("PUT", "/v1/kv/k", TEXT, {"Authorization": header}).status == 200
+
+
 # -- bounds ----------------------------------------------------------------------------------------
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="it has no limit of open files")
+def test_forwarded_connections_fit_into_the_limit_of_open_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("resource.getrlimit", lambda _: (2048, 2048))
+    monkeypatch.setattr("resource.setrlimit", lambda *_: None)
+    alone = process._raise_file_limit(config_for(tmp_path, **PORTS))
+    node = process._raise_file_limit(config_for(tmp_path, cluster="new", **PORTS))
+    forwarded = forwarded_max(node.maxclients)
+    assert alone.maxclients - 2 <= node.maxclients + forwarded <= alone.maxclients
+    assert process._descriptors_for_store(node) == process._descriptors_for_store(alone) + forwarded
 
 
 def test_watches_beyond_the_limit_are_refused_and_writes_wait(pair: Nodes) -> None:
