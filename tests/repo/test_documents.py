@@ -165,8 +165,8 @@ def test_the_resp_document_lists_every_command() -> None:
 @pytest.mark.parametrize(
     ("page", "sources"),
     [
-        ("protocols/grpc.md", "calls.py grpc/*.py"),
-        ("errors.md", "calls.py http/*.py grpc/*.py"),
+        ("protocols/grpc.md", "refused.py calls.py forward.py feed.py grpc/*.py"),
+        ("errors.md", "refused.py calls.py forward.py feed.py http/*.py grpc/*.py"),
     ],
 )
 def test_the_pages_list_every_error_code(page: str, sources: str) -> None:

@@ -16,6 +16,7 @@ from urllib.parse import urlencode
 import pytest
 
 import marram
+from marram.api.client.router import Router
 from marram.foundation.coding.event import without_marks
 from marram.foundation.coding.slots import SLOTS
 from marram.foundation.protocol.replies import OK
@@ -495,6 +496,19 @@ def test_a_position_of_one_shard_resumes_no_watch(spread: Nodes) -> None:
             assert refusal(lambda it=stream: next(it))[2]["x-marram-error"] == "log_gone"
             with watch(spread[2], "http", "part", after, snapshot=True) as events:
                 assert [each[0] for each in islice(events, 2)] == ["part", "part"]
+
+
+def test_a_shard_that_is_down_fails_its_own_keys_and_whole_ranges(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(forward, "Router", lambda target, _, make: Router(target, 0.2, make))
+    with two_shards(tmp_path) as (first, second), Web(first) as web:
+        here, there = name_on(first), name_on(second)
+        second.stop()
+        assert web.put(there, b"v").code == "no_leader"
+        for path in f"/v1/kv/{there}", "/v1/kv", "/v1/watch":
+            assert web.ask("GET", path).code == "no_leader"
+        assert web.ask("GET", f"/v1/kv/{here}").code == "not_found"
 
 
 def test_a_watch_has_every_change_once_while_slots_move(tmp_path: Path) -> None:

@@ -65,7 +65,6 @@ CALLS: dict[str, Callable[[marram.RemoteDB], object]] = {
 def test_each_documented_row_of_rules_is_enough(tmp_path: Path) -> None:
     rows = documented_rules()
     first = next(iter(rows.values()))
-    del rows["a cluster"]
     with serving(tmp_path, durability="none", backup_dir=str(tmp_path / "backups")) as running:
         own = ["resetkeys", "~count", "~hash", "~scores", "~k*", "~marram-*"]
         with marram.connect(url_of_user(running, first, own)) as db:
