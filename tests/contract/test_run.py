@@ -17,6 +17,7 @@ from tests.api.client.faces import Blocking
 from tests.beside import beside
 from tests.contract.backends import BACK_END_OF, SHARDS
 from tests.contract.views import waited
+from tests.depth import deep
 from tests.polling import until
 
 
@@ -259,3 +260,30 @@ def test_run_gives_up_after_both_50_attempts_and_30_seconds(
         with pytest.raises(marram.Conflict, match="sold"):
             db.run(overtaken)
     assert sale.calls == attempts
+
+
+@pytest.mark.parametrize(("quick_s", "pauses"), [(1000, [1, 1, 1]), (1e-9, [1, 20, 20])])
+def test_slow_attempts_get_longer_pauses(local, monkeypatch, quick_s, pauses):
+    async def overtaken(t):
+        await Sale(local)(t)
+        await increment_beside(local, b"{s}/sold")
+
+    async def pause(_, seconds):
+        seen.append(seconds)
+
+    seen = []
+    monkeypatch.setattr(retry, "_QUICK_S", quick_s)
+    monkeypatch.setattr(retry, "backoff", lambda *_: lambda: 1)
+    monkeypatch.setattr(retry, "pause", pause)
+    with pytest.raises(marram.Conflict):
+        local.run(overtaken, attempts=4)
+    assert seen == pauses
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("exclusive", [False, True])
+def test_no_sale_of_80_threads_on_one_key_fails(tmp_path, exclusive):
+    with marram.open(tmp_path) as db, ThreadPoolExecutor(80) as threads:
+        sale, count = Sale(db), deep(600)
+        results = threads.map(lambda _: db.run(sale, exclusive=exclusive), range(count))
+        assert sorted(results) == list(range(1, count + 1))

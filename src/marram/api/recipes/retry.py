@@ -30,6 +30,7 @@ from marram.api.recipes.coroutines import (
 )
 from marram.errors import Conflict, Error, InvalidArgument, Unsupported
 from marram.foundation.arguments import Duration
+from marram.foundation.env import posix_env
 
 if TYPE_CHECKING:
     from marram.api.recipes.exclusive import Acquirable
@@ -41,6 +42,10 @@ KEEP_S: Final = 7 * 24 * 3600
 
 _PAUSE_S: Final = 0.001
 _PAUSE_MAX_S: Final = 0.1
+# An attempt that takes longer than this stretches the next pause of a program's call by as much, up
+# to _STRETCH_MAX times. With short pauses, many slow callers would always be in an attempt at once.
+_QUICK_S: Final = 0.02
+_STRETCH_MAX: Final = 20
 # A call reports its conflicts only after this many attempts, and _PATIENCE_S. Fewer would not do:
 # among eight equally fast writers of one key, one has needed 47 attempts.
 _ATTEMPTS: Final = 50
@@ -162,6 +167,7 @@ async def run(
     pause_s, patience, conflicts = backoff(_PAUSE_S, _PAUSE_MAX_S), None, 0
     while True:
         is_last = attempts == 1 if patience is None else patience.ends_at(conflicts + 1)
+        began_ns = posix_env().monotonic_ns() if conflicts and is_guarded else 0
         begun = _begin_exclusive(db) if has_write_lock else db._transaction_with(reads)
         transaction: AnyTransaction = begun if isinstance(begun, Transaction) else await begun
         seen: dict[bytes, bytes | None] = {}
@@ -185,7 +191,8 @@ async def run(
         else:
             return result
         patience = patience or Patience(attempts)
-        await pause(db, pause_s())
+        took_s = began_ns and (posix_env().monotonic_ns() - began_ns) / 1e9
+        await pause(db, pause_s() * min(max(took_s / _QUICK_S, 1), _STRETCH_MAX))
 
 
 async def _exclusively(
