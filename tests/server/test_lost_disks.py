@@ -1,4 +1,4 @@
-"""A primary with --backup-to and --restore-from starts without its directory."""
+"""A primary with backups starts without its directory."""
 
 from __future__ import annotations
 
@@ -173,3 +173,17 @@ def test_a_primary_that_restores_itself_reuses_no_position(site: Site) -> None:
     site.container(new)
     until(lambda: ask(new, b"SET", b"next", b"v") == OK)
     assert "NOPOSITION" in str(ask(new, b"WAITPOS", lost, b"1000"))
+
+
+def test_a_primary_that_uploads_nothing_rolls_no_replica_back_at_its_next_restore(
+    site: Site,
+) -> None:
+    origin = site.container(min_acks=0)
+    assert ask(origin, b"SET", b"early", b"v") == OK
+    origin.stop()
+    first = site.container(backup_to="", backup_every=0)
+    replica = site.container(first, backup_to="", backup_every=0)
+    until(lambda: ask(first, b"SET", b"late", b"v") == OK)
+    until(lambda: values(replica) == BOTH)
+    first.stop()
+    check_refuses(site.container(backup_to="", backup_every=0), replica)

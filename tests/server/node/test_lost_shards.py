@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+import marram
 from marram.cluster.sharding.slot_map import SlotMap
 from marram.errors import InvalidArgument, LogGone
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, Slots, slot_of
@@ -190,17 +191,38 @@ def test_a_part_founds_no_shard(net: Net, beside: str, why: str) -> None:
         net.world("c", cluster="new", beside=beside, machine=backup_of(net, "b"))
 
 
-def test_a_part_that_is_served_outside_its_cluster_says_so(
+def test_a_part_that_is_served_outside_its_cluster_refuses_other_keys(
     net: Net, caplog: pytest.LogCaptureFixture
 ) -> None:
     halves(net)
     warning, replica = "only one of several shards, with 8192", net.world("r", of="b").client()
     net.advance(1000)
     assert warning not in caplog.text
-    assert net.world("c", machine=backup_of(net, "b")).client()("GET", LOW) == b"old"
+    restored = net.world("c", machine=backup_of(net, "b")).client()
     replica("REPLICAOF", "NO", "ONE")
     net.settle()
     assert caplog.text.count(warning) == 2
+    for client in (restored, replica):
+        assert client("GET", LOW) == b"old"
+        assert warning in client.error("GET", HIGH)
+        assert warning in client.error("SET", HIGH, "new")
+        client("CLIENT", "SETINFO", "LIB-NAME", "marram")
+        assert "marram cluster recover" in client.error("DBSIZE")
+
+
+def test_a_program_only_reads_a_part(net: Net) -> None:
+    halves(net)
+    disk = backup_of(net, "b")
+    with pytest.raises(InvalidArgument, match=r"only one of several shards.*read_only=True"):
+        marram.open("/data", env=disk)
+    with marram.open("/data", env=disk, read_only=True) as db:
+        assert list(db.scan()) == [(LOW.encode(), b"old")]
+
+
+def test_a_program_opens_the_backup_of_a_shard_that_has_all_slots(net: Net) -> None:
+    begin(net, "ab")
+    with marram.open("/data", env=backup_of(net, "a")) as db:
+        db[b"k"] = b"v"
 
 
 def test_a_founding_that_was_interrupted_is_repeated(net: Net) -> None:

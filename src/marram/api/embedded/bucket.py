@@ -15,12 +15,13 @@ from marram.errors import BackupFailed, InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
-from marram.foundation.env.layout import MEMBER, ROLE
+from marram.foundation.env.layout import MEMBER, ROLE, VERSION
 from marram.foundation.env.paths import absolute, expand_home
 from marram.foundation.options import Options, declarations, options_from
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.bucket import key_id_of
 from marram.storage.bucket.continuous import ContinuousBackup
+from marram.storage.bucket.lost import has_backups, why_lost
 from marram.storage.bucket.objects import check_names_apart, locate
 from marram.storage.bucket.plan import HOLDER, BackupPlan
 from marram.storage.bucket.restore import Purpose, restore_if_empty
@@ -62,6 +63,8 @@ def open_store(path: str, env: Env, **given: Any) -> Store:
     restore_if_missing(path, env, source, plan, options.engine)
     if plan is None or archive is None:
         return env.uninterrupted(partial(opening.open_store, path, env, options))
+    if options.create and not env.exists(f"{path}/{VERSION}") and has_backups(archive):
+        raise InvalidArgument(why_lost(path, plan.url, "backup_to"))
     return _open_with_backup(path, options, plan, archive)
 
 

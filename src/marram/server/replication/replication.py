@@ -32,7 +32,7 @@ from marram.server.node.session import Session
 from marram.server.replication.problems import find_problems
 from marram.server.replication.record import copied_from, read_record, write_record
 from marram.server.replication.role import NO_ONE, ServerRole
-from marram.server.replication.shard_copy import part_held, refusal_at_replica
+from marram.server.replication.shard_copy import part_held, refusal_at_part
 from marram.server.replication.waits import Waits
 from marram.storage.store.history import FIRST_EPOCH
 
@@ -236,7 +236,7 @@ class Replication(ServerRole):
 
     @property
     def redirects_clients(self) -> bool:
-        """Whether this node is a replica of one of several shards, or cannot read whether it is."""
+        """Whether this server has only one of several shards, or cannot read whether it has."""
         try:
             return self._part is not None
         except (Corruption, OSError):
@@ -244,11 +244,11 @@ class Replication(ServerRole):
 
     @property
     def _part(self) -> Slots | None:
-        """The slots held here, if this node replicates one shard of several; otherwise None.
+        """The slots held here, if they are one shard of several, outside its cluster; else None.
 
         Raises Corruption, OSError.
         """
-        return part_held(self._store) if self.is_replica else None
+        return None if self.is_member else part_held(self._store)
 
     @property
     def has_replicas(self) -> bool:
@@ -306,7 +306,7 @@ class Replication(ServerRole):
             part = self._part
         except (Corruption, OSError) as error:
             return self.node.refusal(error) if reads_keys(row, session.queue or ()) else ""
-        return "" if part is None else refusal_at_replica(part, session, row, args)
+        return "" if part is None else refusal_at_part(part, session, row, args, self.is_replica)
 
     def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:
         """Whether a command in a script uses a key of another shard."""
@@ -327,7 +327,8 @@ class Replication(ServerRole):
             if not self.is_member and (part := part_held(self._store)) is not None:
                 _logger.warning(
                     "this store has only one of several shards, with %d of %d slots, and is served "
-                    "outside its cluster: `marram cluster recover` brings a lost shard back",
+                    "outside its cluster, so it refuses other keys: `marram cluster recover` "
+                    "brings a lost shard back",
                     len(part),
                     SLOTS,
                 )

@@ -82,19 +82,25 @@ def _share(members: bytes | None, claims: bytes | None) -> Share:
     return Share(part, names)
 
 
-def refusal_at_replica(part: Slots, session: Session, row: Row, args: list[bytes]) -> str:
+def refusal_at_part(
+    part: Slots, session: Session, row: Row, args: list[bytes], is_replica: bool
+) -> str:
     """The error for a command that needs other slots than `part`; "" if it may run here.
 
     Redis clients may scan the partial data, as they can at a cluster node. marram's own client is
     refused, because it would mistake the result for all keys.
     """
     slots, writes = slots_of_command(session, row, args)
-    if slots is None or writes:
+    # A replica has another error for writes.
+    if slots is None or (writes and is_replica):
         return ""
     is_here = all(slot in part for slot in slots) if slots else session.lib_name != OWN_CLIENT
     if is_here:
         return ""
+    lack = f"has only one of several shards, with {len(part)} of {SLOTS} slots"
+    if is_replica:
+        return f"ERR this replica {lack}: connect to the cluster for other keys"
     return (
-        f"ERR this replica has only one of several shards, with {len(part)} of {SLOTS} slots: "
-        "connect to the cluster for other keys"
+        f"ERR this server {lack}: `marram cluster recover` brings a lost shard back, and `marram "
+        "dump --dir` exports its keys"
     )

@@ -48,6 +48,9 @@ _START_ALL: Final = (
     "A new shard begins once all listed nodes run with the same list, and reach each other's frame "
     "ports. If the shard exists, one of its listed nodes must run"
 )
+_RESTORE: Final = (
+    "Stop this node and empty its directory first. After a restore, start it with `--cluster new`"
+)
 _RECOVER: Final = (
     "Start a node that is a member of that shard. If all are lost or were moved, run `marram "
     "cluster recover` on the directory with the newest writes. For a new shard, empty the directory"
@@ -76,6 +79,8 @@ class Founding:
         """is_following: whether a leader's data may be arriving, or is still being stored."""
         self.obstacle: Obstacle | None = None
         """What the list waits for; None if this node has no list, or has found its shard."""
+        self.why_lost = ""
+        """Why this node must not found an empty shard (rule backups-witness); "" if it may."""
         self._state = state
         self._mesh = mesh
         self._shard = shard
@@ -223,6 +228,8 @@ class Founding:
         ranked = sorted(by_address, key=lambda at: answers[at].report.tip, reverse=True)
         if answers[ranked[0]].node_id != self._state.node_id:
             return Obstacle(f"it waits for {ranked[0]} to found one", "See the log of that node")
+        if self.why_lost and not self._store.last:
+            return Obstacle(self.why_lost, _RESTORE)
         if unready := [at for at in ranked if not answers[at].report.is_ready]:
             why = f"it waits for {' and '.join(unready)} to agree"
             return Obstacle(why, "See the logs of those nodes")

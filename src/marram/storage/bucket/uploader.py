@@ -62,6 +62,7 @@ from marram.storage.log.reader import end_of
 from marram.storage.log.tail import Frame
 from marram.storage.store.history import FIRST_EPOCH, Mark
 from marram.storage.store.store import Store
+from marram.storage.tools.backup import check_has_all_data
 from marram.storage.tools.order import promotions_of
 
 _logger = logging.getLogger("marram.backup")
@@ -313,6 +314,7 @@ class Uploader:
         before = self._copy
         # Keep the check due until it succeeds.
         self.check_soon()
+        check_has_all_data(self._store)
         damage = self._look_past_damage()
         self._compare(epoch)
         if damage:

@@ -23,7 +23,7 @@ from errno import ENOSPC
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from marram.errors import OutcomeUnknown
+from marram.errors import InvalidArgument, OutcomeUnknown
 from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
@@ -60,6 +60,22 @@ class TableFile(NamedTuple):
     check: Callable[[File], object]
 
 
+def check_has_all_data(store: Store) -> None:
+    """Raise InvalidArgument if the store is a Cache's, whose large values are files beside it.
+
+    docs/formats/diskcache.md has the directory's name, and the row that every cache has.
+    """
+    cache, _, name = store.directory.rpartition("/")
+    if name == "marram.store":
+        with store.lock:
+            is_cache = store.engine.spaces[0].get(b"#format") is not None
+        if is_cache:
+            raise InvalidArgument(
+                f"{store.directory} belongs to a Cache, whose large values are separate files that "
+                f"a backup would lack: close the cache in all processes, and copy {cache} whole"
+            )
+
+
 def backup(store: Store, target: str, progress: Progress | None = None) -> Position:
     """Copy the current state of `store` into the new or empty directory `target`.
 
@@ -69,6 +85,7 @@ def backup(store: Store, target: str, progress: Progress | None = None) -> Posit
     After an error the target is as it was.
     """
     store.check_open()
+    check_has_all_data(store)
     # Check for a step of the wall clock here, because only a server has a timer for that.
     store.clock.look()
     with store.until_closed(), new_directory(store.env, target) as env:

@@ -1,0 +1,44 @@
+"""Refuses to found a store where the backups of another one are, because that one was lost.
+
+Rule backups-witness: an empty directory cannot know its past. If the place for its backups already
+has some, the disk was probably lost or is not mounted. A new store would report every key as
+missing, and accept writes beside the backups that have the real data.
+
+A bucket that fails or hangs does not prevent the start. Its uploader later finds the other store's
+backups, and leaves them alone (uploader.py).
+
+Not here: which servers found a store (server/app.py), and which programs (api/embedded/bucket.py).
+Threading: any thread. Nothing here changes a file or an object.
+"""
+
+from __future__ import annotations
+
+import shlex
+from contextlib import suppress
+
+from marram.errors import Error
+from marram.storage.bucket import continuous
+from marram.storage.bucket.archive import Archive
+
+
+def has_backups(archive: Archive) -> bool:
+    """Whether an archive has any store's backups; False if it does not answer in time."""
+    found = list[bool]()
+
+    def look() -> None:
+        with suppress(Error, OSError):
+            # An interrupted first upload may have left only the empty copy of a new store.
+            has_copy = any(not copy.is_initial for copy in archive.copies())
+            found.append(has_copy or archive.listing(0).last > 0)
+
+    archive.bucket.env.start("marram-backup", look).join(continuous.START_WAIT_S)
+    return any(found)
+
+
+def why_lost(directory: str, place: str, option: str) -> str:
+    """Return the refusal for a directory without data. option: the one that has named `place`."""
+    return (
+        f"{directory} has no data, but {place} has the backups of another store. If that store was "
+        f"here, mount its disk, or run `marram restore {shlex.quote(place)} --dir "
+        f"{shlex.quote(directory)}`. To begin a new store, give it another {option}"
+    )
