@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 import tarfile
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -36,7 +37,7 @@ from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
 from marram.storage.tools import long_log
 from marram.storage.tools.backup import _RESERVE_BYTES, backup
-from marram.storage.tools.restore import RestorePoint
+from marram.storage.tools.restore import RestorePoint, parse_restore_point, time_text
 from marram.storage.tools.verify import verify_directory
 from tests.depth import SEED, deep, drawn, some
 from tests.simulated.disk import MemoryEnv
@@ -605,7 +606,7 @@ def test_taking_over_loses_no_upload_and_stops_the_old_writer(world: World) -> N
 
 @pytest.mark.parametrize("writes", [0, 1])
 @pytest.mark.parametrize("purpose", [Purpose.TAKE_OVER, Purpose.NEW_HISTORY])
-def test_a_restore_warns_of_the_times_between_a_lost_server_and_its_successor(
+def test_a_restore_refuses_the_times_between_a_lost_server_and_its_successor(
     world: World, purpose: Purpose, writes: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     env, old = world.env, world.open()
@@ -624,8 +625,79 @@ def test_a_restore_warns_of_the_times_between_a_lost_server_and_its_successor(
     assert world.restored(RestorePoint(uploaded_ms)) == uploaded
     assert world.restored(RestorePoint(env.wall_ms() - 1500)) == new.state
     assert not caplog.records
-    assert world.restored(RestorePoint(lost_ms)) == uploaded
-    assert caplog.text.count("another server took over") == 1
+    with pytest.raises(InvalidArgument, match=f"took over .*`--to {time_text(uploaded_ms)}`"):
+        world.restore(RestorePoint(lost_ms))
+
+
+@pytest.mark.parametrize("is_elected", [False, True])
+def test_the_times_of_an_election_and_of_an_idle_successor_are_restored(
+    world: World, is_elected: bool
+) -> None:
+    env, writer = world.env, world.open()
+    state = writer.write()
+    writer.upload()
+    env.advance(1000)
+    if not is_elected:
+        writer = world.restore(purpose=Purpose.TAKE_OVER)
+    env.advance(1000)
+    to = RestorePoint(env.wall_ms())
+    if is_elected:
+        writer.store.raise_epoch(2)
+    writer.write(every_ms=1000)
+    writer.upload()
+    assert world.restored(to) == state
+
+
+def named_point(world: World, to: RestorePoint | None = None) -> RestorePoint:
+    """Return the position that a refused restore names."""
+    with pytest.raises(Corruption) as caught:
+        world.restore(to)
+    named = re.search(r"`marram restore --to (\S+)`", str(caught.value))
+    assert named, caught.value
+    return parse_restore_point(named[1])
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_after_damage_to_any_object_a_restore_names_the_last_point_that_it_gives(
+    world: World, engine: str
+) -> None:
+    writer = world.open(engine=engine)
+    for step in range(5):
+        writer.write()
+        writer.copy() if step == 2 else writer.upload()
+    objects, newest = world.objects.objects, world.archive.copies()[-1]
+    needed = [name for name in world.objects.names("log") if name >= segment_name(newest.segment)]
+    for name in [newest.name, *world.objects.names("files"), *needed]:
+        good = objects[name]
+        # Nothing shows that the newest list or segment has ever existed, so these are not deleted.
+        for bad in [good[:-1], *[None][name in (newest.name, needed[-1]) :]]:
+            objects.pop(name) if bad is None else objects.update({name: bad})
+            to = named_point(world)
+            assert world.restored(to) == writer.states[to.sequence]
+            if name in needed:
+                before = int(name.rpartition("/")[2]) - 1
+                assert to.sequence == world.archive.needed(before).end.mark.sequence
+            else:
+                assert to.sequence == writer.store.last
+        objects[name] = good
+
+
+def test_no_start_passes_off_the_state_before_a_gap_as_the_newest(world: World) -> None:
+    writer = world.open()
+    before = writer.write()
+    writer.upload()
+    writer.write()
+    writer.store.checkpoint()
+    while writer.store.history.release_for_space():  # as on a full disk
+        pass
+    writer.upload()
+    assert world.restored(named_point(world)) == before
+    for purpose in (Purpose.NEW_HISTORY, Purpose.RESUME, Purpose.TAKE_OVER):
+        with pytest.raises(Corruption, match="full copy was not finished"):
+            restore_if_empty(world.archive, "/new", purpose)
+    assert world.restore(purpose=Purpose.FOLLOW).state == before
+    writer.copy()
+    assert world.restored() == writer.state
 
 
 @pytest.mark.parametrize(("is_restored", "every"), [(False, 1), (False, 4), (True, 4)])
@@ -678,7 +750,7 @@ def test_a_store_that_was_rolled_back_begins_a_series_and_the_old_one_stays(worl
     new = world.restore(RestorePoint(0, 0, 4))
     new.write(4, b"new")
     new.upload()
-    assert world.restored() == old.state  # until the new series has a copy
+    assert world.restored(named_point(world)) == old.state  # until the new series has a copy
     new.copy()
     new.write(text=b"new")
     new.upload()

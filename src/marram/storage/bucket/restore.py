@@ -3,6 +3,9 @@
 A restore downloads a copy, and writes the segments after it into one log. The remaining steps are
 those of any other backup (tools/restore.py), with the same guarantees.
 
+Rule restores-are-whole: a restore that succeeds has all that was asked for, as far as the archive
+can show. Otherwise it raises, and names the point that it can give.
+
 Taking over is a restore that ends by appending an empty segment of a later epoch, the *fence*. If
 the old writer creates a segment with the fence's number first, its segment is restored too, and the
 next number is tried. So the new store has all that the old one ever uploaded, and the old one can
@@ -90,16 +93,34 @@ def restore(
     The new store gets `engine`, or the backup's engine if that is None.
 
     Raises InvalidArgument if the target is not empty, if no series covers the point, if two series
-    with different data cover it, or if only a replaced server's series does. Also raises NotAStore,
-    Locked, and the errors of Archive's methods. After an error the target is as it was.
+    with different data cover it, or if only a replaced server's series does. Raises Corruption if
+    the archive lacks writes before the point. Also raises NotAStore, Locked, and the errors of
+    Archive's methods. After an error the target is as it was.
     """
+    try:
+        return _restore(archive, target, progress, to, purpose, engine)
+    except Corruption as error:
+        if (intact := _last_intact(archive, to)) is not None:
+            way = f"`marram restore --to {intact.position}` restores the state of"
+            error.args = (f"{error}. {way} {time_text(intact.time_ms)}",)
+        raise
+
+
+def _restore(
+    archive: Archive,
+    target: str,
+    progress: Progress | None,
+    to: RestorePoint | None,
+    purpose: Purpose,
+    engine: str | None,
+) -> Reached:
     found, newest = restorable(archive, only_newest=to is None, skips_damage=to is not None)
-    if to is None and found[-1].end != newest:
-        _logger.warning(
-            "%s is restored as of %s: later writes cannot be restored, because no full copy "
-            "precedes them",
+    # A follower gets the later writes from its upstream, or reports the gap itself.
+    if to is None and found[-1].end.mark != newest.mark and purpose is not Purpose.FOLLOW:
+        raise Corruption(
+            f"the newest state, up to {reached_by(newest)}, cannot be restored, because its full "
+            "copy was not finished. If its server still runs, try again later",
             archive.url,
-            time_text(found[-1].end.wall_ms),
         )
     if to is not None and not (to.time_ms or to.epoch):
         _check_one_history(archive, found, to)
@@ -107,6 +128,20 @@ def restore(
     refusal = InvalidArgument(
         f"no backup in {archive.url} holds {to}; the newest hold {ranges}. {NEWEST_STATE}"
     )
+
+    def restore_from(series: Series, copy: Copy) -> Reached:
+        try:
+            with new_directory(archive.bucket.env, target) as env:
+                into = _Restore(archive, env, target, newest, engine)
+                return into.run(series, copy, progress, to, purpose)
+        except Corruption as error:
+            # An earlier copy and more of the log lead to the same position.
+            at = series.copies.index(copy)
+            if to is None or to.time_ms or not at or _is_intact(archive, copy):
+                raise
+            _logger.warning("a damaged copy is passed over: %s", error)
+            return restore_from(series, series.copies[at - 1])
+
     for series in reversed(found):
         copy = _copy_for(archive, series, to)
         if copy is None:
@@ -114,15 +149,51 @@ def restore(
         if to is not None and to.time_ms:
             _check_not_replaced(archive, series.end, [*(it.end for it in found), newest], to)
         try:
-            with new_directory(archive.bucket.env, target) as env:
-                into = _Restore(archive, env, target, newest, engine)
-                return into.run(series, copy, progress, to, purpose)
+            return restore_from(series, copy)
         except InvalidArgument as error:
             # If `to` names an epoch, keep searching, because an earlier series may have that epoch.
             if to is None or not to.epoch:
                 raise
             refusal = error
     raise refusal
+
+
+def _last_intact(archive: Archive, to: RestorePoint | None) -> Reached | None:
+    """Return the last point up to `to` that a damaged archive can give, unless it is empty."""
+    with suppress(Corruption, UnsupportedFormat, OSError):
+        for series in reversed(archive.series(skips_damage=True)[0]):
+            copies = [it for it in series.copies if not _is_after(it.sequence, it.wall_ms, to)]
+            for copy in reversed(copies):
+                if _is_intact(archive, copy) and (last := _intact_end(archive, series, copy, to)):
+                    return Reached(Position(last.mark.epoch, last.mark.sequence), last.wall_ms)
+    return None
+
+
+def _is_after(sequence: int, wall_ms: int, to: RestorePoint | None) -> bool:
+    return to is not None and (wall_ms > to.time_ms if to.time_ms else sequence > to.sequence)
+
+
+def _is_intact(archive: Archive, copy: Copy) -> bool:
+    """Whether every byte of a copy can be read."""
+    bucket = archive.bucket
+    with suppress(Corruption, UnsupportedFormat):
+        parts = [part for file in read_contents(bucket, copy).files for part in file.parts()]
+        sum(bucket.each(lambda part: len(read_part(bucket, part)), parts))
+        return True
+    return False
+
+
+def _intact_end(
+    archive: Archive, series: Series, copy: Copy, to: RestorePoint | None
+) -> End | None:
+    """Return the last segment up to `to` that a restore from this copy reaches without damage."""
+    last: End | None = None
+    with suppress(Corruption, UnsupportedFormat):
+        for end in (each.end for each in archive.read(copy.segment, series.end.number)):
+            if _is_after(end.mark.sequence, end.wall_ms, to):
+                break
+            last = end
+    return last if last and last.mark.sequence >= max(1, copy.sequence) else None
 
 
 def _check_not_replaced(archive: Archive, end: End, ends: list[End], to: RestorePoint) -> None:
@@ -314,7 +385,7 @@ class _Restore:
         needed = 0
         takeovers = TakeoverCheck(to)
         with closing(self._log) as log:
-            for segment in self._archive.read(copy.segment, series.end.number):
+            for segment in self._segments(series, copy, to):
                 end = segment.end
                 if to is not None and 0 < to.time_ms < played_ms - end.ahead_ms:
                     _logger.warning("the clock was set near %s, so the restore ends earlier", to)
@@ -326,6 +397,7 @@ class _Restore:
                 for frame in segment.frames:
                     takeovers.note(frame.time_ms - end.ahead_ms, frame.epoch)
                 takeovers.note(end.wall_ms, end.epoch)
+                takeovers.note_start(end.packed_ms - end.ahead_ms, end.epoch)
                 if end.mark.sequence == to.sequence:
                     epochs.add(end.epoch)
                 if end.wall_ms <= to.time_ms if to.time_ms else end.mark.sequence <= to.sequence:
@@ -357,6 +429,18 @@ class _Restore:
         finish_store(env, target, header.number, header, epoch)
         return reached
 
+    def _segments(self, series: Series, copy: Copy, to: RestorePoint | None) -> Iterator[Segment]:
+        """Yield the segments after a copy. Damage after the position `to` only ends them."""
+        sequence = -1
+        try:
+            for segment in self._archive.read(copy.segment, series.end.number):
+                yield segment
+                sequence = segment.end.mark.sequence
+        except (Corruption, UnsupportedFormat) as error:
+            if to is None or to.time_ms or sequence < to.sequence:
+                raise
+            _logger.warning("a damaged segment after %s is passed over: %s", to, error)
+
     def _next_needed(self, segment: Segment, last: End, to: RestorePoint) -> int:
         """Return the number of the next segment with batches, or 0 if they begin after `to`.
 
@@ -367,12 +451,9 @@ class _Restore:
         time_ms = to.time_ms + segment.end.ahead_ms
         if any(frame.time_ms > time_ms for frame in segment.frames):
             return 0
-        try:
-            for later in self._archive.read(segment.end.number + 1, last.number):
-                if later.frames:
-                    return later.end.number if later.frames[0].time_ms <= time_ms else 0
-        except (Corruption, UnsupportedFormat) as error:
-            _logger.warning("a damaged segment after %s is passed over: %s", to, error)
+        for later in self._archive.read(segment.end.number + 1, last.number):
+            if later.frames:
+                return later.end.number if later.frames[0].time_ms <= time_ms else 0
         return 0
 
     def _download(self, contents: Contents, store_id: bytes, progress: Progress | None) -> None:

@@ -73,6 +73,11 @@ def history(epoch: int) -> int:
     return epoch // _PER_MS % _HISTORIES
 
 
+def is_elected(epoch: int, earlier: int) -> bool:
+    """Whether only elections have led from the epoch `earlier` to `epoch`."""
+    return epoch - earlier < _PER_MS
+
+
 def is_newly_restored(epoch: int, newest_epoch: int) -> bool:
     """Whether a store was restored, and has written no batch since.
 

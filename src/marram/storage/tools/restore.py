@@ -8,8 +8,8 @@ the source too, for any point since its last checkpoint.
 * A store restored to a time has every write that was acknowledged before that time, and none that
   started after it. A write that was in flight may or may not be there. Times in the log are in
   milliseconds, by the clock of the store that wrote it (store/clock.py).
-* It returns the position and the time that it has reached, and logs a warning for all that the
-  backup lacks or that is left out. Damage in the log after the requested point is only a warning.
+* It returns the position and the time that it has reached. If the backup lacks writes before the
+  requested point, it raises (rule restores-are-whole). Damage after that point is only a warning.
 * The restored store continues in a higher epoch than the original has ever had. No two restores get
   the same epoch. So a watcher or a backup cannot confuse the positions of these stores.
 
@@ -48,7 +48,7 @@ from marram.storage.store.backup_end import (
 from marram.storage.store.clock import read_ahead, store_time, wall_time, write_ahead
 from marram.storage.store.directory import new_directory
 from marram.storage.store.earlier.upgrade import readable
-from marram.storage.store.epochs import of_restore
+from marram.storage.store.epochs import is_elected, of_restore
 from marram.storage.tools.backup import make_folder
 from marram.storage.tools.long_log import flush_long_log
 from marram.storage.tools.verify import verify_files
@@ -91,11 +91,11 @@ class Reached(NamedTuple):
 
 
 class TakeoverCheck:
-    """Warns if the time of a restore lies between a server's last backup and its successor's start.
+    """Refuses a restore to a time between a server's last backup and its successor's start.
 
     A promoted replica or a restored store continues its predecessor's backups. It cannot know which
-    writes the predecessor has acknowledged since, so it cannot vouch for those times. They are not
-    refused, because nothing is missing after an election or a clean stop.
+    writes the predecessor has acknowledged since, so it cannot vouch for those times. A shard's
+    elected leader can, because it has all committed writes.
     """
 
     def __init__(self, to: RestorePoint | None) -> None:
@@ -103,18 +103,24 @@ class TakeoverCheck:
         self._wall_ms = self._epoch = 0
 
     def note(self, wall_ms: int, epoch: int) -> None:
-        """Take the time and the epoch of the backup's next frame or mark."""
-        if 0 < self._wall_ms < self._to_ms <= wall_ms and epoch > self._epoch:
-            _logger.warning(
-                "another server took over between %s and %s, so this restore lacks any writes of "
-                "that time that its predecessor alone had. If the predecessor's directory is "
-                "left, restore that instead. After an election or a clean stop, nothing is missing",
-                time_text(self._wall_ms),
-                time_text(wall_ms),
+        """Take the time and the epoch of the next frame or mark. Raises InvalidArgument."""
+        is_takeover = epoch > self._epoch and not is_elected(epoch, self._epoch)
+        if is_takeover and 0 < self._wall_ms < self._to_ms <= wall_ms:
+            before, after = time_text(self._wall_ms), time_text(wall_ms)
+            raise InvalidArgument(
+                f"another server took over between {before} and {after}, so the backup lacks any "
+                f"writes of that time that its predecessor alone had. `--to {before}` restores the "
+                "last state before that. If the predecessor's directory is left, restore that "
+                "instead"
             )
         # The mark with which a successor takes over may repeat its predecessor's last time.
         if wall_ms > self._wall_ms:
             self._wall_ms, self._epoch = wall_ms, epoch
+
+    def note_start(self, wall_ms: int, epoch: int) -> None:
+        """Take a time at which the writer of `epoch` was running, though it may have been idle."""
+        if epoch > self._epoch:
+            self.note(wall_ms, epoch)
 
 
 def parse_restore_point(text: str) -> RestorePoint:
@@ -170,6 +176,8 @@ def restore(
         logs = logs_to_restore(env, source, reach, is_in_series=is_in_series)
         if problems:
             _check_usable(lock, source, logs, to, problems[0])
+        if to is None and reach.is_backup and reach.end.sequence < reach.record.sequence:
+            raise Corruption(f"the backup {lack_of(reach)}. --to restores up to {logs.reached}")
         with new_directory(lock.env, target) as both:
             return _copy_store(readable(both, source)[0], source, target, progress, logs, to)
     finally:
