@@ -242,12 +242,14 @@ def test_restore_and_verify_say_how_far_they_reach(folder):
 
 @pytest.mark.parametrize("beyond_a_mark", [0, 30])
 @of_0_10
-def test_a_backup_that_was_cut_short_is_restored_and_says_what_it_lacks(folder, beyond_a_mark):
+def test_a_backup_that_was_cut_short_is_refused_and_names_what_it_has(folder, beyond_a_mark):
     size = folder.log.stat().st_size
     folder.add_as_0_10("cd")
     folder.log.write_bytes(folder.log.read_bytes()[: size + beyond_a_mark])
-    keys, warnings = folder.restore()
-    assert keys == "ab" and "lacks its end: positions 3 to 4" in warnings
+    keys, error = folder.restore()
+    assert keys is None and "lacks its end: positions 3 to 4" in error
+    assert "--to restores up to position 1-2" in error
+    assert folder.restore("--to", "1-2")[0] == "ab"
     assert "lacks its end" in folder.verify()["problems"][0]
 
 

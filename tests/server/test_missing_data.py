@@ -70,6 +70,36 @@ def test_no_store_is_founded_beside_a_lost_stores_bucket(
     STARTS[way](data, bucket)
 
 
+@pytest.mark.parametrize("is_of_0_10", [False, True])
+def test_no_new_store_adds_to_a_lost_stores_folder(
+    tmp_path: Path, is_of_0_10: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    data, folder = tmp_path / "data", tmp_path / "folder"
+    add, periodic = (
+        ["backup", "--dir", str(data), "--add"],
+        {"backup_dir": str(folder), "backup_every": 900},
+    )
+    with marram.open(data) as db:
+        db[b"order"] = b"paid"
+        if is_of_0_10:
+            db.backup(folder / "20231114T221320.000Z")
+    assert is_of_0_10 or run([*add, str(folder)]) == 0
+    shutil.rmtree(data)
+    for cluster in ("", "new"):
+        with pytest.raises(
+            InvalidArgument, match=f"marram restore {folder} .*another --backup-dir"
+        ):
+            serve(data, cluster=cluster, **periodic)
+    serve(data, backup_dir=str(folder))
+    assert run([*add, str(folder)]) == 1
+    assert f"marram restore {folder}" in capsys.readouterr().err
+    assert run([*add, str(tmp_path / "another")]) == 0
+    shutil.rmtree(data)
+    check_restores(str(folder), data)
+    assert run([*add, str(folder)]) == 0
+    serve(data, **periodic)
+
+
 def test_a_shared_directory_of_another_store_is_refused_the_bucket(
     tmp_path: Path, bucket: str
 ) -> None:

@@ -235,9 +235,11 @@ def _add(
     directory: str, root: str, keep_s: int | None, report: Callable[[str], None]
 ) -> tuple[str, Position]:
     from marram.storage.bucket.folder import FolderBackup
+    from marram.storage.bucket.lost import check_may_add
 
     advice = "make a full backup without --add, or run `marram serve --backup-every` there"
     with _open_alone(directory, advice) as store:
+        check_may_add(store, root)
         end = FolderBackup(store, root, keep_s, report).run(verifies=True)
         return root, Position(end.epoch, end.mark.sequence)
 
@@ -366,8 +368,8 @@ def restore(
 
     SOURCE is a backup, a directory of backups, or a URL such as s3://bucket/app; the newest backup
     that covers --to is used. Every byte is checked, and SOURCE is not changed. --dir must be new or
-    empty. It prints the position and the time that it has reached, and warns of all that it misses
-    or passes over.
+    empty. It prints the position and the time that it has reached. If the backup lacks writes
+    before that point, it fails, and names the last point that it can give.
     """
     from marram.foundation.env import posix_env
     from marram.storage.bucket.choice import choose

@@ -460,7 +460,12 @@ def test_an_earlier_folder_keeps_its_points_and_its_retention_beside_the_archive
         kill = patch("marram.storage.bucket.uploader.write_contents", side_effect=OSError("killed"))
         with kill, pytest.raises(OSError, match="killed"):
             FolderBackup(db.store, ROOT).run()
-        assert folder.keys(ROOT, None) == last, "the archive has no copy yet"
+        if engine == "lsm":
+            # Its archive shows a later write, but has no copy yet.
+            with pytest.raises(Corruption, match=f"not finished.*restore {ROOT}/2023"):
+                folder.keys(ROOT, None)
+        else:
+            assert folder.keys(ROOT, None) == last, "the archive has no segment yet"
         FolderBackup(db.store, ROOT).run()
     assert folder.keys(ROOT, None) == [*last, "new"]
     for _, to, keys in folder.each_point():

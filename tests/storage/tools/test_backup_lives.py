@@ -527,15 +527,16 @@ class TwoWriters:
         except InvalidArgument as error:
             assert time_ms not in self.promised, error
             return
-        # A write that a later failover has dropped can only be there if a run has saved it.
         had = [it for it in self.writes if it.time_ms <= time_ms < (it.lost_ms or time_ms + 1)]
-        needed = {it.key for it in had if it.lost_ms is None or it.is_backed_up}
-        assert needed <= keys <= {it.key for it in had}, f"another state than that of {time_ms}"
-        if len(keys) < len(had):
-            assert "another server took over" in self.caplog.text, "it lacks writes, and is silent"
+        assert keys == {it.key for it in had}, f"another state than that of {time_ms}"
 
     def _check_newest(self) -> None:
-        keys, kept = self._restored(None), [each for each in self.writes if each.lost_ms is None]
+        try:
+            keys = self._restored(None)
+        except Corruption as error:
+            assert self.has_failed_over and "was not finished" in str(error), error
+            return
+        kept = [each for each in self.writes if each.lost_ms is None]
         if not self.caplog.records:
             assert keys <= {each.key for each in kept}, "the state of a replaced primary"
         assert {each.key for each in kept if each.is_backed_up} <= keys

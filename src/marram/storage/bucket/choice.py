@@ -25,7 +25,8 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.storage.bucket.folder import archive_in, check_end
-from marram.storage.bucket.restore import NoBackups, reached_by, restorable, verify
+from marram.storage.bucket.restore import naming_last_point, reached_by, restorable, verify
+from marram.storage.bucket.segment import End
 from marram.storage.engines.contract import Progress
 from marram.storage.log.tail import chain_within
 from marram.storage.store import epochs
@@ -57,8 +58,7 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> str:
         check_end(archive_in(env, archives[-1]))
     if len(archives) == 1 and not (found or unreadable):
         return archives[0]
-    if to is None and archives:
-        _check_newest(env, archives[-1])
+    uncopied = _check_newest(env, archives[-1]) if to is None and archives else None
     found += [series for path in archives for series in series_in(env, path)]
     if not found:
         raise NotAStore(f"{root} holds neither a store nor backups")
@@ -67,6 +67,9 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> str:
     rivals = [each for each in holding if _differs(env, each, best, to)]
     if to is None:
         _check_none_later(root, best, unreadable)
+        if uncopied and (uncopied.store_id, uncopied.mark.sequence) != (best.store_id, best.stop):
+            why = "the full copy of the newest backup was not finished"
+            raise Corruption(f"{why}: for an earlier state, restore {best.path}", archives[-1])
     elif to.time_ms:
         rivals += _successors(env, root, found, best, to.time_ms)
     if rivals:
@@ -193,14 +196,18 @@ def _refusal(root: str, rivals: Sequence[Backup], to: RestorePoint | None) -> In
     )
 
 
-def _check_newest(env: Env, path: str) -> None:
-    """Raise Corruption if the newest state of the archive in `path` is damaged."""
+def _check_newest(env: Env, path: str) -> End | None:
+    """Raise Corruption if the newest state of the archive in `path` is damaged.
+
+    Returns the end of its log if the archive has no full copy; otherwise None.
+    """
+    archive = archive_in(env, path)
     try:
-        restorable(archive_in(env, path), only_newest=True)
-    except NoBackups:
-        pass
-    except NotAStore as error:
-        _logger.warning("%s", error)
+        with naming_last_point(archive, None):
+            restorable(archive, only_newest=True)
+    except NotAStore:
+        return archive.end()
+    return None
 
 
 def _check_none_later(root: str, best: Backup, unreadable: Sequence[str]) -> None:

@@ -16,9 +16,16 @@ from __future__ import annotations
 import shlex
 from contextlib import suppress
 
-from marram.errors import Error
+from marram.errors import Error, InvalidArgument
+from marram.foundation.env.api import Env
+from marram.foundation.env.layout import VERSION
 from marram.storage.bucket import continuous
 from marram.storage.bucket.archive import Archive
+from marram.storage.bucket.choice import series_in
+from marram.storage.bucket.folder import archive_in
+from marram.storage.store.backup_end import is_scheduled
+from marram.storage.store.store import Store
+from marram.storage.tools.folder import archives_in, names_in, stores_in
 
 
 def has_backups(archive: Archive) -> bool:
@@ -33,6 +40,33 @@ def has_backups(archive: Archive) -> bool:
 
     archive.bucket.env.start("marram-backup", look).join(continuous.START_WAIT_S)
     return any(found)
+
+
+def has_periodic_backups(env: Env, root: str) -> bool:
+    """Whether a folder has any store's periodic backups; False if it cannot be read."""
+    with suppress(OSError):
+        earlier = [f"{root}/{name}" for name in names_in(env, root) if is_scheduled(name)]
+        if any(env.exists(f"{path}/{VERSION}") for path in earlier):
+            return True
+        return any(has_backups(archive_in(env, path)) for path in archives_in(env, root))
+    return False
+
+
+def check_may_add(store: Store, root: str) -> None:
+    """Raise InvalidArgument if a folder's periodic backups are all of other stores.
+
+    A program without backups may have begun this store in the place of a lost one.
+    """
+    env = store.env
+    ids = {each.store_id for path in archives_in(env, root) for each in series_in(env, path)}
+    if store.store_id not in ids:
+        ids |= {each.store_id for each in stores_in(env, root)[0] if is_scheduled(each.name)}
+    if ids and store.store_id not in ids:
+        raise InvalidArgument(
+            f"{root} has the backups of another store than {store.directory}. If that store was "
+            f"lost, run `marram restore {shlex.quote(root)}` with an empty --dir. To back up this "
+            "new store, name another folder"
+        )
 
 
 def why_lost(directory: str, place: str, option: str) -> str:

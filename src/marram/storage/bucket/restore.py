@@ -97,8 +97,15 @@ def restore(
     the archive lacks writes before the point. Also raises NotAStore, Locked, and the errors of
     Archive's methods. After an error the target is as it was.
     """
-    try:
+    with naming_last_point(archive, to):
         return _restore(archive, target, progress, to, purpose, engine)
+
+
+@contextmanager
+def naming_last_point(archive: Archive, to: RestorePoint | None) -> Iterator[None]:
+    """Add to a Corruption from the block the last point up to `to` that the archive can give."""
+    try:
+        yield
     except Corruption as error:
         if (intact := _last_intact(archive, to)) is not None:
             way = f"`marram restore --to {intact.position}` restores the state of"

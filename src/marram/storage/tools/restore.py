@@ -105,7 +105,7 @@ class TakeoverCheck:
     def note(self, wall_ms: int, epoch: int) -> None:
         """Take the time and the epoch of the next frame or mark. Raises InvalidArgument."""
         is_takeover = epoch > self._epoch and not is_elected(epoch, self._epoch)
-        if is_takeover and 0 < self._wall_ms < self._to_ms <= wall_ms:
+        if is_takeover and 0 < self._wall_ms < self._to_ms < wall_ms:
             before, after = time_text(self._wall_ms), time_text(wall_ms)
             raise InvalidArgument(
                 f"another server took over between {before} and {after}, so the backup lacks any "
