@@ -28,6 +28,7 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import DirectoryLock
+from marram.foundation.env.paths import is_url
 from marram.foundation.options import Options
 from marram.storage.bucket.archive import STALE_NS, Archive, Copy, Series, check_follows
 from marram.storage.bucket.copies import (
@@ -38,6 +39,7 @@ from marram.storage.bucket.copies import (
     read_contents,
     read_part,
 )
+from marram.storage.bucket.folder import check_end
 from marram.storage.bucket.segment import TOKEN_BYTES, End, Segment, pack
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress
@@ -97,6 +99,9 @@ def restore(
     the archive lacks writes before the point. Also raises NotAStore, Locked, and the errors of
     Archive's methods. After an error the target is as it was.
     """
+    # Only a folder's archive records its end, and it may be named by its own path.
+    if to is None and purpose is not Purpose.FOLLOW and not is_url(archive.url):
+        check_end(archive)
     with naming_last_point(archive, to):
         return _restore(archive, target, progress, to, purpose, engine)
 
