@@ -150,6 +150,9 @@ def test_reading_a_backup_changes_nothing_that_a_restore_needs(folder, monkeypat
         for command in ([b"CHECKPOINT"], [b"COMPACT"], [b"REPLICAOF", b"127.0.0.1", own_port]):
             assert isinstance(client.ask(*command), ErrorReply)
         running.tick(1)
+    for role in ({"cluster": "new"}, {"replica_of": f"127.0.0.1:{own_port.decode()}"}):
+        with pytest.raises(marram.InvalidArgument, match="marram restore"):
+            Running(replace(config, **role)).__enter__()
     monkeypatch.setattr(local_host, "_SHORT_LOG_BYTES", 0)
     with closing(opening.open_store(str(folder.backup), posix_env(), Options())) as store:
         assert not local_host.needs_checkpoint(store)
@@ -415,6 +418,8 @@ def test_add_keeps_the_days_that_were_last_stated_and_prints_what_it_deletes(
     folder.write("c")
     with serving(folder.root, backup_every="1h", **where) as running:
         until(lambda: figures(running)["backup"]["count"])
-    assert [it.name for it in path.glob("**/keep/*")] == [str(9 * 24 * 3600)], "nor does a server"
+    if is_bucket:
+        marram.open(folder.data, backup_to=place).close()
+    assert [it.name for it in path.glob("**/keep/*")] == [str(9 * 24 * 3600)], "it is not reset"
     assert deleted_on_the_next_day("--keep-days", "5") == 5
     assert [deleted_on_the_next_day() for _ in range(3)] == [0, 0, 1], "it keeps seven days"

@@ -86,8 +86,10 @@ def agree(
     present = held or running or wanted
     if "backup_every" in given and wanted.every_s != present.every_s:
         raise _refusal(directory, f"backup_every={present.every_s:g}")
-    if "backup_keep_days" in given and wanted.keep_s != present.keep_s:
-        raise _refusal(directory, f"backup_keep_days={present.keep_s // _DAY_S}")
+    # A plan without a retention keeps at least seven days.
+    keep_s = present.keep_s or 7 * _DAY_S
+    if "backup_keep_days" in given and wanted.keep_s != keep_s:
+        raise _refusal(directory, f"backup_keep_days={keep_s // _DAY_S}")
     if held is not None:
         return held._replace(key_file=wanted.key_file, is_home=held.is_home or wanted.is_home)
     plan = wanted._replace(every_s=present.every_s, keep_s=present.keep_s)

@@ -8,14 +8,14 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 import marram
-from marram.storage.bucket import uploader
 from marram.storage.bucket.continuous import ContinuousBackup
-from marram.storage.tools.backup import extend
 from tests.polling import until
+from tests.storage.bucket.folders import extend
 
 
 @pytest.fixture
@@ -61,27 +61,21 @@ def test_an_exit_handler_that_closes_the_store_uploads_its_writes(
         assert dict(db) == {b"a": b"last"}
 
 
-@pytest.mark.parametrize("has_points", [False, True])
-def test_a_backup_is_uploaded_unless_that_would_erase_its_points_in_time(
-    tmp_path: Path,
-    bucket: Path,
-    has_points: bool,
-    caplog: pytest.LogCaptureFixture,
-    monkeypatch: pytest.MonkeyPatch,
+def test_a_single_copy_is_uploaded_and_one_with_points_in_time_is_refused(
+    tmp_path: Path, bucket: Path
 ) -> None:
     with marram.open(tmp_path / "data") as db:
         db[b"a"] = b"1"
-        db.backup(tmp_path / "copy")
-        if has_points:
-            db[b"a"] = b"2"
-            extend(db.store, str(tmp_path / "copy"))
+        for name in ("copy", "grown"):
+            db.backup(tmp_path / name)
+        db[b"a"] = b"2"
+        extend(db.store, (tmp_path / "grown").as_posix())
+    with pytest.raises(marram.InvalidArgument, match=r"nothing can be uploaded.* `marram restore`"):
+        marram.open(tmp_path / "grown", backup_to=bucket)
     with marram.open(tmp_path / "copy", backup_to=bucket) as db:
-        monkeypatch.setattr(uploader, "read_record", lambda *_: pytest.fail("it is polled"))
         assert db.store.backup.upload_now() == ""
-        assert ("nothing is uploaded" in db.stats()["backup"]["last_error"]) == has_points
-    assert ("nothing is uploaded" in caplog.text) == has_points
     with marram.open(tmp_path / "restored", restore_from=bucket) as db:
-        assert dict(db) == ({} if has_points else {b"a": b"1"})
+        assert dict(db) == {b"a": b"1"}
 
 
 def test_a_backup_that_got_writes_before_it_was_opened_is_uploaded(
@@ -91,7 +85,8 @@ def test_a_backup_that_got_writes_before_it_was_opened_is_uploaded(
     with marram.open(tmp_path / "data") as db:
         db[b"a"] = b"1"
         db.backup(scheduled)
-    with marram.open(scheduled) as db:
+    as_in_0_10 = patch("marram.storage.store.opening.is_periodic", return_value=False)
+    with as_in_0_10, marram.open(scheduled) as db:
         db[b"own"] = b"2"
     marram.open(scheduled, backup_to=bucket).close()
     with marram.open(tmp_path / "restored", restore_from=bucket) as db:

@@ -76,7 +76,7 @@ def check_arguments(
     restore_from: Place = None,
     backup_key_file: Place = None,
     backup_every: Duration = 1,
-    backup_keep_days: int = 7,
+    backup_keep_days: int | None = None,
     **chosen: Any,
 ) -> Arguments:
     """Check marram.open()'s arguments. chosen: the fields of Options. Raises InvalidArgument."""
@@ -88,7 +88,7 @@ def check_arguments(
     every_s = to_seconds(backup_every, "backup_every")
     if not 0 < every_s <= 10**9:
         raise InvalidArgument(f"backup_every must be more than 0 seconds, not {backup_every!r}")
-    if type(backup_keep_days) is not int or backup_keep_days < 1:
+    if backup_keep_days is not None and (type(backup_keep_days) is not int or backup_keep_days < 1):
         raise InvalidArgument(f"backup_keep_days must be 1 or more, not {backup_keep_days!r}")
     if options.read_only and backup_to:
         raise InvalidArgument("backup_to needs a store that can be written: leave out read_only")
@@ -103,7 +103,7 @@ def check_arguments(
     key_id, plan = key_id_of(env, key_file), None
     if target:
         check_names_apart(target, path, "the store's directory")
-        keep_s, log_bytes = backup_keep_days * _DAY_S, options.replica_log_bytes
+        keep_s, log_bytes = (backup_keep_days or 0) * _DAY_S, options.replica_log_bytes
         plan = BackupPlan(target, key_file, key_id, every_s, keep_s, log_bytes, target == source)
     return Arguments(options, plan, (source, key_file) if source else None)
 

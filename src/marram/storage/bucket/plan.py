@@ -34,6 +34,8 @@ class BackupPlan(NamedTuple):
     `key_file` is the absolute path of the encryption key, and `key_id` is that key's id in the
     objects' envelopes. Both are "" without encryption.
 
+    `keep_s` is 0 for the archive's recorded retention. Release 0.10 then deletes nothing.
+
     `log_bytes` is the value for the option replica_log_bytes, which keeps the log on disk while no
     process uploads it.
 
