@@ -152,7 +152,7 @@ def test_reading_a_backup_changes_nothing_that_a_restore_needs(folder, monkeypat
         running.tick(1)
     for role in ({"cluster": "new"}, {"replica_of": f"127.0.0.1:{own_port.decode()}"}):
         with pytest.raises(marram.InvalidArgument, match="marram restore"):
-            Running(replace(config, **role)).__enter__()
+            Running(replace(config, frame_port=0, **role)).__enter__()
     monkeypatch.setattr(local_host, "_SHORT_LOG_BYTES", 0)
     with closing(opening.open_store(str(folder.backup), posix_env(), Options())) as store:
         assert not local_host.needs_checkpoint(store)
