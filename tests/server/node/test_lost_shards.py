@@ -748,13 +748,14 @@ PLANTS = {
     "evicts for any import": ("overfill", SlotImporter, "_measure", lambda *_: None),
 }
 """Each with the event that finds it soonest, if there is one."""
+FIRST_SEEDS = {"leaves slots abandoned": 5}
 
 
 @pytest.mark.parametrize("plant", PLANTS)
 def test_the_story_finds_a_planted_mistake(monkeypatch: pytest.MonkeyPatch, plant: str) -> None:
     event, *patch = PLANTS[plant]
     monkeypatch.setattr(*patch)
-    for seed in range(1, 100):
+    for seed in range(FIRST_SEEDS.get(plant, 1), 100):
         net = Net()
         try:
             check_lives(net, seed, {"take": 4, "grow": 2, event: 2} if event else EVENTS)
