@@ -357,7 +357,8 @@ class History:
         if len(self.net.worlds) > 1:
             name = self.rng.choice(sorted(self.net.worlds))
             self.running = [each for each in self.running if each.client.world.name != name]
-            self.down[name] = vanish(self.net, name)
+            # Machines with one seed would draw the same run id, and take each other for themselves.
+            self.down[name] = vanish(self.net, name).crash_clone(1.0, self.rng.randrange(1 << 30))
 
     def cut(self) -> None:
         self.net.cut(*self.rng.choices(list(self.net.worlds.values()), k=2))

@@ -267,8 +267,9 @@ class Exchange(Versioning):
         partner = self._partners[shard_id]
         if partner.is_syncing or partner.has_up_to == self._changes or shard.moves.ended_by:
             return
-        partner.is_syncing = True
-        self._request(shard_id, self._changes, partner.unsent, ())
+        if any(peer.shard_id == shard_id for peer in shard.connections.reached()):
+            partner.is_syncing = True
+            self._request(shard_id, self._changes, partner.unsent, ())
 
     def _request(
         self, shard_id: bytes, changes: int, offered: Iterable[bytes], wanted: Iterable[bytes]
