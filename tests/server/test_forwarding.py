@@ -75,6 +75,10 @@ def connections(node: Running) -> int:
     return node.call(lambda at: at._forwarder.count_connections())
 
 
+def count_snapshots(server: Any) -> int:
+    return sum(len(session.snapshots) for session in server.node.clients)
+
+
 def await_held(node: Running, count: int) -> None:
     """Wait until a pause holds back so many commands."""
     until(lambda: node.call(lambda at: len(at.node.clients._held)) == count, f"{count} held")
@@ -472,6 +476,8 @@ def test_every_node_scans_all_shards_in_order(spread: Nodes) -> None:
         for limit in 1, 3, 1001:
             found = kv.Scan(ScanRequest(prefix=b"s", limit=limit))
             assert [entry.key.decode() for entry in found] == keys[:limit]
+    for leader in spread[:2]:
+        until(lambda at=leader: not at.call(count_snapshots), "the snapshots to be closed")
 
 
 def test_every_node_takes_any_key_and_any_position(spread: Nodes) -> None:
@@ -542,5 +548,9 @@ def test_a_watch_has_every_change_once_while_slots_move(tmp_path: Path) -> None:
         for events in feeds:
             found = list(islice(events, len(written)))
             assert by_key(found) == by_key(written)
+        # The watches that began at the first node have left no feed of their own behind.
+        assert first.call(
+            lambda at: all(each.lib_version for each in at.node.feeds._readers if each.lib_name)
+        )
         with watch(first, "http", "m", found[-12][2]) as events:
             assert by_key([*found[:-11], *islice(events, 11)]) == by_key(written)

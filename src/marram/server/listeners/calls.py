@@ -261,6 +261,9 @@ class Call:
         self.commits.clear()
         if self._forwarding is None:
             assert self._forwarder is not None
+            # A feed or a scan may have begun here, and would retain this node's log or old values.
+            self._node.feeds.drop(self._session)
+            self._node.snapshots.close_all(self._session)
             user, header = self._session.user, self._headers.get("authorization", [""])[0]
             # A user without a password accepts any, and each would get connections of its own.
             given = _credentials_in(header) if user.needs_password else None
