@@ -4,8 +4,8 @@ Rule backups-witness: an empty directory cannot know its past. If the place for 
 has some, the disk was probably lost or is not mounted. A new store would report every key as
 missing, and accept writes beside the backups that have the real data.
 
-A bucket that fails or hangs does not prevent the start. Its uploader later finds the other store's
-backups, and leaves them alone (uploader.py).
+A bucket or a folder that fails or hangs does not prevent the start. The uploader later finds the
+other store's backups, and leaves them alone (uploader.py).
 
 Not here: which servers found a store (server/app.py), and which programs (api/embedded/bucket.py).
 Threading: any thread. Nothing here changes a file or an object.
@@ -14,6 +14,7 @@ Threading: any thread. Nothing here changes a file or an object.
 from __future__ import annotations
 
 import shlex
+from collections.abc import Callable
 from contextlib import suppress
 
 from marram.errors import Error, InvalidArgument
@@ -30,26 +31,19 @@ from marram.storage.tools.folder import archives_in, names_in, stores_in
 
 def has_backups(archive: Archive) -> bool:
     """Whether an archive has any store's backups; False if it does not answer in time."""
-    found = list[bool]()
-
-    def look() -> None:
-        with suppress(Error, OSError):
-            # An interrupted first upload may have left only the empty copy of a new store.
-            has_copy = any(not copy.is_initial for copy in archive.copies())
-            found.append(has_copy or archive.listing(0).last > 0)
-
-    archive.bucket.env.start("marram-backup", look).join(continuous.START_WAIT_S)
-    return any(found)
+    return _in_time(archive.bucket.env, lambda: _is_used(archive))
 
 
 def has_periodic_backups(env: Env, root: str) -> bool:
-    """Whether a folder has any store's periodic backups; False if it cannot be read."""
-    with suppress(OSError):
+    """Whether a folder has any store's periodic backups; False if it does not answer in time."""
+
+    def look() -> bool:
         earlier = [f"{root}/{name}" for name in names_in(env, root) if is_scheduled(name)]
         if any(env.exists(f"{path}/{VERSION}") for path in earlier):
             return True
-        return any(has_backups(archive_in(env, path)) for path in archives_in(env, root))
-    return False
+        return any(_is_used(archive_in(env, path)) for path in archives_in(env, root))
+
+    return _in_time(env, look)
 
 
 def check_may_add(store: Store, root: str) -> None:
@@ -76,3 +70,20 @@ def why_lost(directory: str, place: str, option: str) -> str:
         f"here, mount its disk, or run `marram restore {shlex.quote(place)} --dir "
         f"{shlex.quote(directory)}`. To begin a new store, give it another {option}"
     )
+
+
+def _is_used(archive: Archive) -> bool:
+    # An interrupted first upload may have left only the empty copy of a new store.
+    return any(not copy.is_initial for copy in archive.copies()) or archive.listing(0).last > 0
+
+
+def _in_time(env: Env, ask: Callable[[], bool]) -> bool:
+    """Return what ask() returns in another thread; False if it fails, or takes too long."""
+    answers = list[bool]()
+
+    def run() -> None:
+        with suppress(Error, OSError):
+            answers.append(ask())
+
+    env.start("marram-backup", run).join(continuous.START_WAIT_S)
+    return any(answers)
