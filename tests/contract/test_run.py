@@ -156,19 +156,59 @@ def test_an_unknown_outcome_is_settled(db, monkeypatch, has_committed, exclusive
     assert (sale.calls, db.get(b"{s}/sold")) == (1 if has_committed else 2, b"1")
 
 
+def test_a_commit_in_flight_cannot_land_after_the_repeated_function_has_raised(db, monkeypatch):
+    async def sell(t):
+        await sale(t)
+        if sale.calls > 1:
+            raise marram.DoNotRetry("the offer has ended")
+
+    sale = Sale(db)
+    # This transaction stands for the first commit, which is still on its way to the store.
+    with db.transaction() as in_flight:
+        in_flight.get(b"marram-once/{s}1")
+        in_flight.put(b"marram-once/{s}1", b"1")
+        fail_commits(monkeypatch, (False, marram.OutcomeUnknown))
+        with pytest.raises(marram.DoNotRetry):
+            db.run(sell, once="{s}1")
+        with pytest.raises(marram.Conflict):
+            in_flight.commit()
+    assert (db.run(sale, once="{s}1"), sale.calls) == (1, 3)
+
+
+def test_an_unknown_outcome_of_the_functions_own_is_passed_on(local):
+    async def pay_elsewhere(t):
+        await sale(t)
+        raise marram.OutcomeUnknown("of another store")
+
+    sale = Sale(local)
+    with pytest.raises(marram.OutcomeUnknown, match=r"^of another store"):
+        local.run(pay_elsewhere, once="{s}1")
+    assert (sale.calls, local.count()) == (1, 0)
+
+
 def test_settling_waits_for_a_store_that_is_away(local, monkeypatch):
     away = [(False, error) for error in (marram.NotLeader, marram.OutcomeUnknown)]
     fail_commits(monkeypatch, (False, marram.OutcomeUnknown), *away)
     assert local.run(Sale(local), once="{s}1") == 1
 
 
-@pytest.mark.parametrize("error", [marram.ConnectionLost, marram.StoreFailed, marram.Conflict])
+@pytest.mark.parametrize(
+    "error", [marram.ConnectionLost, marram.StoreFailed, marram.InvalidArgument]
+)
 def test_an_outcome_that_cannot_be_settled_stays_unknown(local, monkeypatch, error):
     monkeypatch.setattr(once, "_SETTLE_S", 0)
     fail_commits(monkeypatch, (True, marram.OutcomeUnknown), (False, error))
     with pytest.raises(marram.OutcomeUnknown, match="could not find out"):
         local.run(Sale(local), 1, once="{s}1")
     assert local.run(Sale(local), once="{s}1") == 1
+
+
+def test_a_call_ends_if_the_outcome_of_each_of_its_commits_is_unknown(local, monkeypatch):
+    monkeypatch.setattr(once, "_SETTLE_S", 0)
+    lost, settled = (False, marram.OutcomeUnknown), (True, None)
+    fail_commits(monkeypatch, lost, settled, lost, settled)
+    with pytest.raises(marram.OutcomeUnknown):
+        local.run(Sale(local), once="{s}1")
 
 
 def test_settling_does_not_repeat_a_commit_whose_marker_may_have_expired(tmp_path, monkeypatch):

@@ -1,11 +1,15 @@
 """run(function, once=name): a transaction that takes effect once, however often it is called.
 
-    marram-once/NAME    the marker: the function's result in the format "auto", with a TTL
+    marram-once/NAME    the marker: the function's result in the format "auto", with a TTL. An
+                        empty marker says that the name is unused
 
-Each attempt reads the marker first, and calls the function only if the marker is missing. It then
+Each attempt reads the marker first, and calls the function only if the name is unused. It then
 puts the marker in the same commit as the function's writes. So of all attempts with one name, at
-most one commits: each other attempt finds the marker, or conflicts on it. That also holds for a
-commit that is still in flight, so an attempt may follow an OutcomeUnknown at once.
+most one commits: each other attempt finds the marker, or conflicts on it.
+
+After an OutcomeUnknown the commit may still be in flight, so a missing marker proves nothing. The
+call therefore commits an empty marker, on which that commit would conflict. Only then does it make
+another attempt, whose errors again mean that nothing was written.
 
 Not here: the retries after a conflict (retry.py). Eviction spares the markers
 (storage/store/room/eviction.py), and views hide them (typed/coding.py).
@@ -21,7 +25,8 @@ from marram.api.codecs import auto
 from marram.api.codecs.plain import NotPlain
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
 from marram.api.recipes.passing import is_passing
-from marram.errors import CrossSlot, Error, InvalidArgument, InvalidType, NotFound, OutcomeUnknown
+from marram.api.recipes.retry import run
+from marram.errors import CrossSlot, Error, InvalidArgument, InvalidType, OutcomeUnknown
 from marram.foundation.arguments import FOR_EVER_S, Duration, check_seconds
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.position import PartPosition
@@ -54,8 +59,7 @@ class Once:
         self._name = name
         self._key = ONCE + name.encode(errors="surrogatepass")
         self._keep_s = check_seconds(keep, "keep") / 1000
-        self._unknown: OutcomeUnknown | None = None
-        # This gives the seconds for which the marker of the first unknown commit is sure to last.
+        # This gives the seconds for which the marker of the last attempt is sure to last.
         self._kept_s: Callable[[], float] = lambda: FOR_EVER_S
         self._transaction: AnyTransaction | None = None
 
@@ -64,43 +68,31 @@ class Once:
 
         commit: calls its argument in a transaction, and retries that after conflicts.
         """
-        try:
-            return await commit(self._attempt)
-        except OutcomeUnknown as error:
-            self._unknown = error
-        except CrossSlot as error:
-            raise CrossSlot(
-                f"{error}. The name of once= must have the {{tag}} of the transaction's keys, as "
-                f'in "{{cart:7}}/checkout"; it is {self._name!r}'
-            ) from error
-        return await self._settle(commit)
-
-    async def _settle(self, commit: Callable[[Work], Awaitable[Any]]) -> Any:
-        left_s, pause_s = countdown(_SETTLE_S), backoff(_PAUSE_S, _PAUSE_MAX_S)
+        left_s = None
         while True:
             try:
                 return await commit(self._attempt)
-            except (InvalidArgument, NotFound, WrongType):
-                # These errors come from the function, which has run because the marker is missing.
-                raise
-            except Error as error:
-                # Any other error would tell the caller that nothing has changed.
-                if not is_passing(error) or left_s() <= 0:
-                    raise OutcomeUnknown(
-                        f"the commit of {self._name!r} may have happened ({self._unknown}), and "
-                        f"run() could not find out: {error}. A call with the same name does not "
-                        "repeat it while its marker is kept"
-                    ) from error
-            await pause(self._db, pause_s())
+            except OutcomeUnknown as error:
+                t = self._transaction
+                is_the_functions = t is not None and t._awaits_marker
+                if is_the_functions or (left_s and left_s() <= 0):
+                    raise
+                left_s = left_s or countdown(_SETTLE_S)
+                marker = await self._settle(error, left_s)
+                if t is not None:
+                    t._is_repeated = True
+                if marker:
+                    return self._result_in(marker)
+            except CrossSlot as error:
+                raise CrossSlot(
+                    f"{error}. The name of once= must have the {{tag}} of the transaction's keys, "
+                    f'as in "{{cart:7}}/checkout"; it is {self._name!r}'
+                ) from error
 
     async def _attempt(self, t: AnyTransaction) -> Any:
-        if self._transaction is not None:
-            self._transaction._is_repeated = True
         self._transaction = t
-        if (marker := await done(t.get(self._key))) is not None:
+        if marker := await done(t.get(self._key)):
             return self._result_in(marker)
-        if self._unknown is not None and self._kept_s() <= 0:
-            raise Error("its marker may have expired, so give a longer keep=")
         # Without this check, a name without a tag would work only if it fell into the right shard.
         if isinstance(t.position, PartPosition) and slot_of_range(self._key, None, None) is None:
             raise CrossSlot("the cluster has several shards")
@@ -110,10 +102,35 @@ class Once:
         # A function that has rolled back leaves the name unused.
         if not t._has_ended:
             t.put(self._key, _marker_of(result), self._keep_s)
-        if self._unknown is None:
-            # Half of the time leaves room for a store whose clock is not in step with this one.
-            self._kept_s = countdown(self._keep_s / 2, self._db._clock)
+        # Half of the time leaves room for a store whose clock is not in step with this one.
+        self._kept_s = countdown(self._keep_s / 2, self._db._clock)
         return result
+
+    async def _settle(self, unknown: OutcomeUnknown, left_s: Callable[[], float]) -> bytes:
+        """Return the marker. It is empty if the unknown commit has not happened, and never will."""
+        pause_s = backoff(_PAUSE_S, _PAUSE_MAX_S)
+        while True:
+            try:
+                marker: bytes = await run(self._db, self._fence, None)
+            except Error as error:
+                # Passed on as it is, the error would tell the caller that nothing has changed.
+                if not is_passing(error) or left_s() <= 0:
+                    raise OutcomeUnknown(
+                        f"the commit of {self._name!r} may have happened ({unknown}), and run() "
+                        f"could not find out: {error}. A call with the same name does not repeat "
+                        "it while its marker is kept"
+                    ) from error
+            else:
+                return marker
+            await pause(self._db, pause_s())
+
+    async def _fence(self, t: AnyTransaction) -> bytes:
+        if marker := await done(t.get(self._key)):
+            return marker
+        if self._kept_s() <= 0:
+            raise Error("its marker may have expired, so give a longer keep=")
+        t.put(self._key, b"", self._keep_s)
+        return b""
 
     def _result_in(self, marker: bytes) -> Any:
         try:
