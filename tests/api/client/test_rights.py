@@ -120,6 +120,18 @@ def test_a_user_needs_only_the_keys_of_its_own_locks(
             db.lock("theirs").acquire()
 
 
+def test_once_names_the_rule_that_its_user_lacks(tmp_path: Path) -> None:
+    rules = [*next(iter(documented_rules().values())), "resetkeys", "~shop/*"]
+    with serving(tmp_path, durability="none") as running:
+        with (
+            marram.connect(url_of_user(running, rules)) as db,
+            pytest.raises(marram.ServerError, match=r"^NOPERM.*~marram-once/\*"),
+        ):
+            db.run(lambda _: 1, once="1")
+        with marram.connect(url_of_user(running, [*rules, "~marram-once/*"])) as db:
+            assert db.run(lambda _: 1, once="1") == 1
+
+
 def test_a_user_needs_no_rules_for_shards(tmp_path: Path) -> None:
     with two_groups(tmp_path) as (first, second):
         url_of_user(second, ["+@all", "-cluster"])

@@ -26,7 +26,14 @@ from marram.api.codecs.plain import NotPlain
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
 from marram.api.recipes.passing import is_passing
 from marram.api.recipes.retry import run
-from marram.errors import CrossSlot, Error, InvalidArgument, InvalidType, OutcomeUnknown
+from marram.errors import (
+    CrossSlot,
+    Error,
+    InvalidArgument,
+    InvalidType,
+    OutcomeUnknown,
+    ServerError,
+)
 from marram.foundation.arguments import FOR_EVER_S, Duration, check_seconds
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.position import PartPosition
@@ -91,7 +98,7 @@ class Once:
 
     async def _attempt(self, t: AnyTransaction) -> Any:
         self._transaction = t
-        if marker := await done(t.get(self._key)):
+        if marker := await self._marker(t):
             return self._result_in(marker)
         # Without this check, a name without a tag would work only if it fell into the right shard.
         if isinstance(t.position, PartPosition) and slot_of_range(self._key, None, None) is None:
@@ -125,12 +132,20 @@ class Once:
             await pause(self._db, pause_s())
 
     async def _fence(self, t: AnyTransaction) -> bytes:
-        if marker := await done(t.get(self._key)):
+        if marker := await self._marker(t):
             return marker
         if self._kept_s() <= 0:
             raise Error("its marker may have expired, so give a longer keep=")
         t.put(self._key, b"", self._keep_s)
         return b""
+
+    async def _marker(self, t: AnyTransaction) -> bytes | None:
+        try:
+            return await done(t.get(self._key))
+        except ServerError as error:
+            if error.code != "NOPERM":
+                raise
+            raise ServerError(f"{error}; once= needs the rule ~{ONCE.decode()}*") from None
 
     def _result_in(self, marker: bytes) -> Any:
         try:
