@@ -44,6 +44,7 @@ ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "handles.md",
     "how-it-works.md",
     "install.md",
+    "recipes.md",
     "known-faults.md",
     "limits.md",
     "limits-backups.md",
