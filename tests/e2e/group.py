@@ -57,8 +57,8 @@ class Group(Nodes):
         """Start a member, or start it again."""
         joins = "new" if name == NAMES[0] else self.contact(NAMES[0], self._announced or HOST)
         options = ("--cluster", joins, "--announce", self._announced, *self._arguments)
-        # Client follows MOVED. A cluster that an earlier release has founded needs no option.
-        if name == NAMES[0] and not self.program:
+        # Client follows MOVED. The cluster stores its mode, so only the first start names it.
+        if not self.servers:
             options += ("--cluster-mode", "compatible")
         self.serve(name, *options, **self.program)
 

@@ -88,7 +88,8 @@ def test_nothing_joins_if_either_end_is_too_old(
         shard = ("--shard", "new") if joins == "shard" else ()
         nodes.serve("b", "--cluster", nodes.contact("a"), *shard, **second.program)
         check_is_told(nodes.servers["b"], second)
-        assert ask(nodes.servers["b"], b"GET", b"k") != b"v"
+        has_keys = [b"db0:" in ask(each, b"INFO", b"keyspace") for each in nodes.servers.values()]
+        assert has_keys == [True, False]
         assert ask(nodes.servers["a"], b"SET", b"k", b"w") == b"OK"
         check_has_logged(nodes.servers["b" if older == "leader" else "a"])
 
