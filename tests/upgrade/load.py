@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -16,6 +17,9 @@ from tests.upgrade.releases import NEW, Release
 
 NAMES = ("old1", "old2", "new1", "new2")
 _WORKER = Path(__file__).with_name("worker.py")
+# The kernel may accept a connection just before its server stops listening. Then the handshake gets
+# no answer, and only that error has the hint about the port.
+_NOT_CONNECTED = re.compile("ConnectionLost: cannot connect|; this may be another port")
 
 
 class Load:
@@ -66,10 +70,10 @@ class Load:
         for name in names:
             self._seen[name] = json.loads(self._workers.pop(name).communicate()[0])
 
-    def check(self, db: Any, what: str, expected: str = "nothing") -> None:
+    def check(self, db: Any, what: str, *, has_outages: bool = False) -> None:
         """Stop all. No acknowledged write is lost, nothing old was read, no call was refused.
 
-        expected: what errors may say where a server has nobody to take its place.
+        has_outages: a server that stops has nobody to take its place, so connecting may fail.
         """
         self.stop(*self._workers)
         seen = self._seen
@@ -84,7 +88,8 @@ class Load:
             [text for found in seen.values() for _, text in found[kind]]
             for kind in ("in_doubt", "errors")
         )
-        errors = [text for text in errors if expected not in text]
+        if has_outages:
+            errors = [text for text in errors if not _NOT_CONNECTED.search(text)]
         stale = [text for found in seen.values() for text in found["stale"]]
         longest_s = max(found["longest_s"] for found in seen.values())
         print(

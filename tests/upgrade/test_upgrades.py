@@ -187,4 +187,4 @@ def test_slots_move_between_shards_of_both_releases(tmp_path: Path, old: Release
             take("a", b"0-4095")  # from the new one
             workers.go_on()
             restart("a", NEW)
-            workers.check(db, "two shards of one server each", "ConnectionLost: cannot connect")
+            workers.check(db, "two shards of one server each", has_outages=True)
