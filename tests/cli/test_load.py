@@ -10,6 +10,7 @@ import shlex
 import sys
 import tracemalloc
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -192,7 +193,7 @@ def test_a_row_that_may_be_a_header_with_other_names_is_refused(cli):
 def test_data_that_looks_like_a_header_is_loaded_only_on_request(cli):
     for key, table, keys in (
         ("word", b"word\nWord\nword\nzoo\n", ["Word", "word", "zoo"]),
-        ("word", b"word,count\nword,7\nzoo,1\n", ["word", "zoo"]),
+        ("word", b"word,kind\nword,noun\nzoo,noun\n", ["word", "zoo"]),
         ("from", b"from,to\nto,from\na,b\n", ["a", "to"]),
     ):
         load = ("load", "--key", key, "--dir", len(table))
@@ -200,6 +201,13 @@ def test_data_that_looks_like_a_header_is_loaded_only_on_request(cli):
         assert done.code == 1 and "--one-header" in done.error, table
         cli.ok(*load, "--one-header", stdin=table)
         assert list(stored(str(len(table)))) == keys
+
+
+def test_a_row_with_a_number_is_no_header_unless_columns_are_named_by_numbers(cli):
+    cli.ok("load", "--key", "word", stdin=b"word,count\nword,7\ncount,2\n")
+    assert list(stored()) == ["count", "word"]
+    done = cli("load", "--key", "id", stdin=b"id,2025\na,1\nid,2026\na,2\n")
+    assert done.code == 1 and "line 3 may be the header" in done.error
 
 
 def test_a_short_row_is_padded_only_on_request(cli):
@@ -263,14 +271,21 @@ def test_a_damaged_gzip_file_changes_nothing(cli, options):
     assert {done.text for done in load_both_ways(cli, whole, *options)} == {"OK (3000 records)\n"}
 
 
-def test_a_file_with_an_unfinished_dump_changes_nothing(cli):
+def test_an_unfinished_dump_changes_nothing(cli):
     cut = b"".join(b'{"key": "%d", "value": "%b"}\n' % (at, b"1" * 99) for at in range(3000))[:-2]
     for data in (cut, gzip.compress(cut), cut.decode().encode("utf-16"), b"{"):
-        done = cli("load", stdin=data)
-        assert (done.code, "dump is unfinished" in done.error, os.listdir()) == (1, True, [])
-    with piped(cut) as path:
-        error = cli("load", path).error
-    assert "dump is unfinished" in error and "lines 1 to 2000 were loaded" in error
+        for done in load_both_ways(cli, data):
+            assert (done.code, "dump is unfinished" in done.error, os.listdir()) == (1, True, [])
+
+
+def test_a_pipe_that_is_no_dump_is_refused_without_a_copy(cli, monkeypatch):
+    full = SimpleNamespace(TemporaryFile=Path("none/file").open)
+    monkeypatch.setattr("marram.cli.imports.rereading.tempfile", full)
+    for line in (b"id,name\n", b'{"id": 1}\n'):
+        with piped(line * HEAD_BYTES) as path:
+            assert "--key id" in cli("load", path).error
+    with piped(b'{"key": "k", "value": ""}\n' * HEAD_BYTES) as path:
+        assert "set TMPDIR" in cli("load", path).error and not os.listdir()
 
 
 def test_the_ids_of_mongoexport_are_keys(cli):
@@ -459,7 +474,9 @@ def test_an_interrupted_load_says_how_much_it_loaded(cli, monkeypatch, options):
     monkeypatch.setattr(StoreSink, "apply", interrupt_the_last)
     done = cli("load", *options, stdin=lines)
     assert (done.code, done.out, len(stored())) == (130, b"", 2000)
-    assert done.err.strip() == b"interrupted; 2000 records loaded, and possibly the next 500"
+    assert (
+        done.err.strip() == b"interrupted; 2000 records loaded, and possibly some of the next 500"
+    )
 
 
 def test_records_go_to_a_keyspace_of_a_server(cli, tmp_path):

@@ -458,7 +458,8 @@ def test_a_target_that_fails_is_reported_with_the_progress_so_far(cli, tmp_path,
         done = cli("import", f"redis://127.0.0.1:{one.address()[1]}", "--dir", tmp_path / "d")
     assert done.code == 1
     assert done.error == (
-        "Error: no room for the log; 1000 keys copied so far; run it again for the others"
+        "Error: no room for the log; 1000 keys copied so far, and possibly some of the next 1000; "
+        "run it again for the others"
     )
 
 

@@ -197,6 +197,28 @@ def test_a_server_without_such_snapshots_is_dumped_only_at_rest(cli, store, tmp_
             rows_beside_a_swap(running)
 
 
+def test_such_a_server_keeps_the_only_keyspace_that_has_keys(tmp_path, monkeypatch):
+    def refuse(context: Any) -> None:
+        raise CommandError(SYNTAX)
+
+    def copy_and_swap(*arguments: Any, **options: Any) -> Any:
+        yield from copy(*arguments, **options)
+        if swaps:
+            assert client.ask(*swaps.pop()) == OK
+
+    copy, swaps = transfer._copy, [(b"SWAPDB", b"0", b"3")]
+    monkeypatch.setattr(changes, "_check_may_select", refuse)
+    monkeypatch.setattr(transfer, "_copy", copy_and_swap)
+    with (
+        serving(tmp_path) as running,
+        marram.connect(f"marram://{address_of(running)}") as db,
+        running.connect() as client,
+    ):
+        db.keyspace(3).put(b"k", b"v")
+        with pytest.raises(marram.Unsupported, match="--keyspace"):
+            list(transfer.all_rows(db, None, None))
+
+
 def test_a_user_that_may_not_select_gets_no_other_keyspace(cli, tmp_path):
     with serving(tmp_path) as running, running.connect() as client:
         assert client.ask(*b"ACL SETUSER bob on >pw ~* +@all -select".split()) == OK
@@ -225,6 +247,7 @@ def test_no_write_but_the_last_leaves_a_dump_that_loads(monkeypatch):
     pieces = [dump_lines([(0, b"k", b"v" * at, 0, 0)] * 9) for at in range(40)]
     writes: list[bytes] = []
     target = SimpleNamespace(write=writes.append, flush=lambda: None)
+    monkeypatch.setattr(transfer, "can_reread", lambda _: False)
     monkeypatch.setattr(transfer, "_PIPE_BYTES", 64)
     monkeypatch.setattr("sys.stdout", SimpleNamespace(buffer=target))
     transfer._write_to_stdout(pieces)
@@ -232,6 +255,33 @@ def test_no_write_but_the_last_leaves_a_dump_that_loads(monkeypatch):
     for so_far in itertools.accumulate(writes[:-1]):
         with pytest.raises(marram.InvalidArgument, match="unfinished"):
             list(read_rows(io.BytesIO(so_far[-1000:].rpartition(b"\n")[2])))
+
+
+@pytest.mark.parametrize("mode", ["wb", "ab"])
+@pytest.mark.parametrize("lines", [b"", b'{"key": "k", "value": "v"}\n'])
+def test_a_redirected_dump_is_unfinished_before_its_store_opens(tmp_path, monkeypatch, mode, lines):
+    def pieces() -> Any:
+        assert path.read_bytes() == b"before\n{"
+        yield from filter(None, [lines])
+
+    path = tmp_path / "out"
+    with open(path, mode) as file:
+        file.write(b"before\n")
+        monkeypatch.setattr("sys.stdout", SimpleNamespace(buffer=file))
+        transfer._write_to_stdout(pieces())
+        file.write(b"after\n")
+    assert path.read_bytes() == b"before\n%bafter\n" % lines
+
+
+@pytest.mark.parametrize("command", ["load", "import"])
+def test_a_batch_that_a_server_refuses_in_part_is_reported_as_in_doubt(cli, tmp_path, command):
+    rows = [(0, b"%d" % at, made_by(HASH, op(ADD, [b"f", b"v"])), 0, HASH) for at in range(9)]
+    data = dump_lines(rows) if command == "load" else b"".join(pieces_of_file([], rows))
+    with serving(tmp_path) as running, running.connect() as client:
+        assert client.ask(b"ACL", b"SETUSER", b"u", b"on", b">p", b"~[0-5]", b"+@all") == OK
+        done = cli(command, "-", "--connect", f"marram://u:p@{address_of(running)}", stdin=data)
+        assert client.ask(b"DBSIZE") == 6
+    assert done.code == 1 and "NOPERM" in done.error and "some of the next 9" in done.error
 
 
 @pytest.mark.parametrize("slices", [None, 0, 2])

@@ -1,12 +1,12 @@
 """The command load: a dump, or the records of a CSV or JSON file, into a store.
 
-A gzip file's checksum is checked before the first write, and so is the end of a dump, unless that
-comes from a pipe.
+A gzip file's checksum is checked before the first write, and so is the end of a dump. For that, a
+pipe is copied to a temporary file.
 
 The command streams, and writes in batches. A line that can't be read stops it before any row of
 that line's batch is written, and the error says what was loaded. A record without a usable key is
-skipped and reported. After Ctrl-C the command says how much it has loaded. A new store is created
-only when its first batch is written.
+skipped and reported. After Ctrl-C or a failed write, the command says how much it has loaded. A new
+store is created only when its first batch is written.
 
 Not here: the formats (storage/interchange/), and writing the batches (sink.py).
 Threading: the main thread, which also reports the progress.
@@ -43,8 +43,8 @@ from marram.cli.options import (
     store_options,
 )
 from marram.cli.progress import Callback
-from marram.cli.sink import Batches, Sink, longest, sink_for
-from marram.errors import InvalidArgument
+from marram.cli.sink import Batches, Sink, in_doubt, longest, sink_for
+from marram.errors import Error, InvalidArgument
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.env import layout, posix_env
 from marram.foundation.env.paths import without_password
@@ -99,15 +99,18 @@ class _Report:
         if self.skipped <= _SHOWN_SKIPS:
             self.skips.append((line, reason))
 
+    def so_far(self) -> str:
+        """How far the load got, as the end of an error message."""
+        in_flight = self.batches.in_flight if self.batches else 0
+        return f"{number_of(self.loaded, 'record')} loaded{in_doubt(in_flight)}"
+
     @contextmanager
     def saying_if_interrupted(self) -> Iterator[None]:
         """If Ctrl-C ends the context, print how far the load got."""
         try:
             yield
         except KeyboardInterrupt:
-            in_flight = self.batches.in_flight if self.batches else 0
-            doubt = f", and possibly the next {in_flight}" if in_flight else ""
-            click.echo(f"interrupted; {number_of(self.loaded, 'record')} loaded{doubt}", err=True)
+            click.echo(f"interrupted; {self.so_far()}", err=True)
             raise
 
     def end(self, *, as_json: bool) -> None:
@@ -246,6 +249,11 @@ def load(
             raise InvalidArgument(f"{error}{_advice(error.options)}") from None
         except MemoryError:
             raise InvalidArgument("there is not enough memory for one of the records") from None
+        except (Error, OSError) as error:
+            # An InvalidArgument has its count already, and in the other cases nothing was written.
+            if isinstance(error, InvalidArgument) or report.batches is None or _is_new(location):
+                raise
+            raise click.ClickException(f"{error}; {report.so_far()}") from error
         if not report.skipped:
             # Create the store even if there were no rows, as in the dump of an empty store.
             opened()
@@ -256,7 +264,6 @@ class _Input:
     """The text to load, in UTF-8. A gzip file is checked at once. Raises InvalidArgument.
 
     head: the text's beginning.
-    end: the last bytes of a file, or of a gzipped pipe; b"" for another pipe.
     """
 
     def __init__(
@@ -265,7 +272,7 @@ class _Input:
         self._stack, self._on_progress = stack, on_progress
         # This is the file, the text's offset in it, and its encoding. It is None for a pipe.
         self._origin = (source, source.tell(), encoding) if can_reread(source) else None
-        self.end = b"" if self._origin is None else _last_piece(source)
+        self._end = b"" if self._origin is None else _last_piece(source)
         pieces = _pieces(source, on_progress)
         first = next(pieces)
         self._unread: BinaryIO | None = None
@@ -274,7 +281,7 @@ class _Input:
                 self._origin = temporary_copy(chain([first], pieces), stack), 0, encoding
             head, stream = self._reopen()
             for piece in iter(partial(stream.read, PIECE_BYTES), b""):
-                self.end = piece
+                self._end = piece
         else:
             head, self._unread = open_text(chain([first], pieces), encoding)
         self.head = head.decode(errors="surrogateescape")
@@ -286,10 +293,18 @@ class _Input:
 
     def preview(self) -> BinaryIO:
         """Like read(), which may still follow."""
-        if self._origin is None:
-            pieces = iter(partial(self.read().read, PIECE_BYTES), b"")
-            self._origin = temporary_copy(pieces, self._stack), 0, None
+        self._copy_pipe()
         return self.read()
+
+    def end(self) -> bytes:
+        """Return the last bytes, possibly in the file's own encoding. read() may still follow."""
+        self._copy_pipe()
+        return self._end
+
+    def _copy_pipe(self) -> None:
+        if self._origin is None:
+            copy = temporary_copy(iter(partial(self.read().read, PIECE_BYTES), b""), self._stack)
+            self._origin, self._end = (copy, 0, None), _last_piece(copy)
 
     def _reopen(self) -> tuple[bytes, BinaryIO]:
         assert self._origin is not None
@@ -418,15 +433,19 @@ def _load_records(
 
 def _load_dump(text: _Input, open_sink: Callable[[], Sink], report: _Report) -> None:
     """Raises InvalidArgument for a bad line, and NeedsOptions if that is the first one."""
-    head, slices = text.head, read_rows(text.read())
+    head = text.head
     try:
         # Reject JSON that is not a dump early. A large file may be a single line, which read_rows()
         # would read to its end.
-        if "\n" not in head.strip() and (names := first_fields(head)) and names[0] not in FIELDS:
+        names = first_fields(head)
+        if "\n" not in head.strip() and names and names[0] not in FIELDS:
             raise InvalidArgument(f"line 1: unknown field {listed(names[:1])}")
+        # Don't copy a pipe whose first line will be refused.
+        end = text.end() if names and FIELDS.issuperset(names) else b""
+        slices = read_rows(text.read())
         first = list(islice(slices, 1))
         # In UTF-16 and UTF-32, zeros may follow the last brace.
-        if first and text.end.rstrip(b" \t\r\n\v\f\0")[-1:] not in (b"}", b""):
+        if first and end.rstrip(b" \t\r\n\v\f\0")[-1:] not in (b"}", b""):
             raise Unfinished(UNFINISHED)
     except Unfinished as error:
         raise InvalidArgument(f"{error}; nothing was loaded") from None

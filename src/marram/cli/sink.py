@@ -70,6 +70,11 @@ def longest(sink: Sink, type_: int) -> int:
     return sink.max_value_bytes if type_ == TYPE_STRING else sink.max_collection_bytes
 
 
+def in_doubt(in_flight: int) -> str:
+    """Return what an error adds to its count of written rows, if a batch was being written."""
+    return f", and possibly some of the next {in_flight}" if in_flight else ""
+
+
 class Batches:
     """Collects rows and writes them in batches of bounded size.
 

@@ -24,6 +24,7 @@ import click
 
 from marram.api.handles.loading import survey
 from marram.cli import progress
+from marram.cli.imports.rereading import can_reread
 from marram.cli.options import (
     KEYSPACES,
     NO_KEYSPACES,
@@ -225,7 +226,8 @@ def _copy_of_each(server: PooledDB, prefix: bytes, used: set[int]) -> Iterator[E
     Raises Unsupported if several keyspaces have keys, and a write came between their snapshots.
     """
     positions = set()
-    for number in range(KEYSPACES):
+    # Begin with the used keyspaces, so that their keys can't move to one that was copied as empty.
+    for number in sorted(range(KEYSPACES), key=lambda number: number not in used):
         yield Event("select", b"", None, number, "")
         for event in _copy(server.keyspace(number), prefix):
             if event.kind == "put":
@@ -242,7 +244,8 @@ def _copy_of_each(server: PooledDB, prefix: bytes, used: set[int]) -> Iterator[E
 def _write_to_stdout(pieces: Iterable[bytes]) -> None:
     """Write pieces of whole lines. Until the last write, the output ends within a line.
 
-    So the output of a dump that fails or is killed does not load, even if a pipe was full.
+    So the output of a dump that fails or is killed does not load, even if a pipe was full. Only a
+    pipe stays empty after a kill before the first key, because an empty store must leave it empty.
     """
     target = sys.stdout.buffer
 
@@ -250,10 +253,15 @@ def _write_to_stdout(pieces: Iterable[bytes]) -> None:
         target.write(data)
         target.flush()
 
+    # A file gets its first brace before the store opens, which can take long.
+    is_begun = can_reread(target)
+    if is_begun:
+        write(b"{")
     held = b""  # the "}\n" of the last line
     try:
         for lines in pieces:
-            write(held + lines[:1])
+            if held or not is_begun:
+                write(held + b"{")
             at, end, held = 1, len(lines) - 2, lines[-2:]
             while at < end:
                 stop = min(at + _PIPE_BYTES, end)
@@ -263,10 +271,12 @@ def _write_to_stdout(pieces: Iterable[bytes]) -> None:
                 at = stop
     except BaseException:
         # Without any output, the dump would look like that of an empty store.
-        if not held and not target.isatty():
+        if not (held or is_begun or target.isatty()):
             with suppress(OSError):
                 write(b"{")
         raise
+    if is_begun and not held:
+        target.truncate(target.seek(-1, os.SEEK_CUR))
     write(held)
 
 

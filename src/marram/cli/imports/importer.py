@@ -16,7 +16,7 @@ import click
 
 from marram.cli.imports.skipped import SkippedKeys, number_of, skipped_text
 from marram.cli.options import print_json
-from marram.cli.sink import Sink
+from marram.cli.sink import Sink, in_doubt
 from marram.foundation.options import size_text
 from marram.storage.interchange.dump import Row
 
@@ -32,12 +32,14 @@ class Tally:
     gone: it had expired or was deleted before it was read.
     others: skipped because its type is unsupported, or changed during the import.
     unfit: skipped because the store can't hold it, for example because it is too long.
+    in_flight: it is being written. After an exception its outcome is unknown.
     """
 
     copied: int = 0
     copied_bytes: int = 0
     kept: int = 0
     gone: int = 0
+    in_flight: int = 0
     others: dict[str, SkippedKeys] = field(default_factory=dict)  # by type
     unfit: dict[str, SkippedKeys] = field(default_factory=dict)  # by reason
 
@@ -54,12 +56,13 @@ class Importer:
     def write(self, rows: list[Row]) -> None:
         """Write a batch of rows of one keyspace."""
         tally, written = self.tally, rows
+        tally.in_flight = len(rows)
         if self._replaces:
             self.sink.apply(rows)
         else:
             written = self.sink.apply_new(rows)
             tally.kept += len(rows) - len(written)
-        tally.copied += len(written)
+        tally.copied, tally.in_flight = tally.copied + len(written), 0
         tally.copied_bytes += sum(len(row[1]) + len(row[2]) for row in written)
 
     def takes_key(self, database: int, key: bytes) -> bool:
@@ -139,9 +142,10 @@ def fail(error: Exception, tally: Tally, outcome: dict[str, Any], as_json: bool)
 
 def so_far(tally: Tally) -> str:
     """How far the import got, as the end of an error message."""
-    if not tally.copied:
+    if not tally.copied and not tally.in_flight:
         return "nothing was copied"
-    return f"{number_of(tally.copied, 'key')} copied so far; run it again for the others"
+    copied = number_of(tally.copied, "key")
+    return f"{copied} copied so far{in_doubt(tally.in_flight)}; run it again for the others"
 
 
 def _counts(tally: Tally) -> str:

@@ -134,10 +134,12 @@ def csv_records(
             continue
         if found.lower() in _TOTALS:
             report.note(f"line {line} looks like a row of totals, and is loaded as {found!r}")
-        elif (names_key and found in names) or (
+        elif (
             may_repeat
             and (names_key or found.lower() in known)
-            and len(known & _lowered(cells)) > 1
+            and ((names_key and found in names) or len(known & _lowered(cells)) > 1)
+            # A row with a number is data, unless columns are named by numbers, such as years.
+            and (_has_number(names) or not _has_number(cells))
         ):
             raise InvalidArgument(
                 f"line {line} may be the header of a table with other columns. Put each table into "
@@ -171,6 +173,10 @@ def _as_header(cells: list[str], header: _Row, key: str) -> _Row | None:
     if key not in new or len(new) < sum(map(bool, names)) or not (old == new or is_related):
         return None
     return header._replace(names=names, cells=len(cells))
+
+
+def _has_number(cells: list[str]) -> bool:
+    return any(cell.strip().replace(".", "", 1).isdecimal() for cell in cells)
 
 
 def _lowered(cells: list[str]) -> set[str]:
