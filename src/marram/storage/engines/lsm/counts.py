@@ -26,6 +26,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from math import ceil
+from typing import Protocol
 
 from marram.foundation.coding.batch import KEYSPACES, OWN_KEYSPACE
 from marram.foundation.coding.entry import Stored, deadline_of
@@ -45,8 +46,12 @@ CountFrom = Callable[[int], tuple[int, int]]
 If n is past the last memtable, only the tables are counted.
 """
 
-LeastRows = Callable[[TableMeta, range], list[int]]
-"""least_rows(table, keyspaces): a lower bound of the table's rows in each keyspace."""
+
+class TableRows(Protocol):
+    """What the tables' indexes say about their rows."""
+
+    def least_rows(self, meta: TableMeta, keyspaces: range) -> list[int]:
+        """Return a lower bound of a table's rows in each of the keyspaces that it spans."""
 
 
 class Drift:
@@ -104,7 +109,7 @@ def provisional(
 
 
 def estimate(
-    tree: Tree, table_counts: Sequence[Counts], keyspace: int, least_rows: LeastRows
+    tree: Tree, table_counts: Sequence[Counts], keyspace: int, tables: TableRows
 ) -> tuple[int, int]:
     """Estimate (keys, keys with a deadline). The first is 0 only if the keyspace has no keys."""
     found, _ = provisional(tree.memtables, table_counts, keyspace)
@@ -117,14 +122,14 @@ def estimate(
         volatile += space.volatile
         if tally.cleared:
             return keys, volatile
-    for table, share in shares(tree.version, table_counts, keyspace, least_rows):
+    for table, share in shares(tree.version, table_counts, keyspace, tables):
         keys += ceil(share * (table.rows - table.tombstones))
         volatile += ceil(share * table.expirable_rows)
     return keys, volatile
 
 
 def shares(
-    version: Version, table_counts: Sequence[Counts], keyspace: int, least_rows: LeastRows
+    version: Version, table_counts: Sequence[Counts], keyspace: int, tables: TableRows
 ) -> Iterator[tuple[TableMeta, float]]:
     """Yield (table, estimated fraction of its rows) for the tables that overlap a keyspace.
 
@@ -138,7 +143,7 @@ def shares(
             if len(spanned) == 1:
                 yield table, 1.0
                 continue
-            least, at = least_rows(table, spanned), keyspace - spanned.start
+            least, at = tables.least_rows(table, spanned), keyspace - spanned.start
             weights = _weights(table, table_counts, spanned)
             rest = max(1, table.rows - sum(least))
             rows = least[at] + rest * weights[at] / (sum(weights) or 1)

@@ -62,9 +62,7 @@ class LsmSpace:
     def data_bytes(self) -> int:
         """About the size of the keys and values. Tables count with their garbage."""
         tree = self._map.tree
-        tables = shares(
-            tree.version, self._map.table_counts, self.number, self._map.tables.least_rows
-        )
+        tables = shares(tree.version, self._map.table_counts, self.number, self._map.tables)
         return sum(memtable.spaces[self.number].data_bytes for memtable in tree.memtables) + sum(
             ceil(share * (table.size_bytes + table.blob_bytes)) for table, share in tables
         )
