@@ -137,11 +137,10 @@ def test_an_estimated_count_says_so_and_is_near(browser: Any, tmp_path: Path) ->
         opened(browser, running) as page,
     ):
         client.ask(b"ACL", b"SETUSER", b"ada")
-        client.ask(b"MSET", *[word for n in range(12_000) for word in (b"k%d" % n, b"")])
-        visit(page, "storage")
-        button(page, "Checkpoint").click()
-        page.get_by_text("Checkpoint: done.").wait_for()
-        assert b"db0:keys=1200" in client.ask(b"INFO", b"keyspace")
+        for estimate in (b"db0:keys=1200", b"db0:keys=2400"):
+            client.ask(b"MSET", *[word for n in range(12_000) for word in (b"k%d" % n, b"")])
+            client.ask(b"SAVE")
+            assert estimate in client.ask(b"INFO", b"keyspace")
         for view in ("overview", "storage", "keys"):
             visit(page, view)
-            page.get_by_text("about 12,00").wait_for()
+            page.get_by_text("about 12,000").wait_for()

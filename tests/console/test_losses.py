@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.console.browsing import button, refusal, show, submit
+from tests.console.browsing import button, refusal, show, submit, visit
 from tests.server.serving import Client
 
 
@@ -156,3 +156,12 @@ def test_an_edit_keeps_the_place_in_a_long_collection(page: Any, server: Client)
     place = row.bounding_box()["y"]
     submit(page, "Save")
     assert ("mine" in row.inner_text(), row.bounding_box()["y"]) == (True, place)
+
+
+def test_a_suggested_command_keeps_the_typed_line(page: Any) -> None:
+    visit(page, "console")
+    line = page.get_by_label("Command", exact=True)
+    line.fill("SET k draft")
+    button(page, "INFO").click()
+    page.locator(".turn pre").wait_for()
+    assert line.input_value() == "SET k draft"

@@ -86,7 +86,7 @@ export function Console({ params }) {
     if (!words?.length) return;
     typed.push(text);
     at.current = typed.length;
-    type("");
+    if (text === line) type("");
     const turn = { text, database: Number(here().params.database ?? 0), stop: new AbortController() };
     session.turns = [...session.turns, turn].filter((each, index, all) => each.stop || index >= all.length - LINES_MAX);
     session.redraw();
