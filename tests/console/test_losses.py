@@ -125,6 +125,23 @@ def test_a_write_without_an_answer_is_unknown_and_not_repeated(page: Any, server
     page.unroute_all(behavior="ignoreErrors")
 
 
+def test_a_write_that_the_browser_repeats_runs_once(page: Any, server: Client) -> None:
+    def repeat(route: Any) -> None:
+        """Send it twice, as Chromium does if a reused connection breaks before the response."""
+        if '"RPUSH"' in route.request.post_data:
+            route.fetch()
+        route.fallback()
+
+    server.ask(b"RPUSH", b"list", b"a")
+    show(page, b"list")
+    button(page, "Add").click()
+    page.locator("dialog textarea").fill("b")
+    page.route("**/v1/command", repeat)
+    assert "may have been saved" in refusal(page, "Add")
+    assert server.ask(b"LRANGE", b"list", b"0", b"-1") == [b"a", b"b"]
+    page.unroute_all(behavior="ignoreErrors")
+
+
 def test_a_key_that_has_changed_is_deleted_only_after_a_question(page: Any, server: Client) -> None:
     for make, change in (b"SET k 1", b"SET k 2"), (b"HSET k f 1", b"HSET k f 2"):
         server.ask(*make.split())

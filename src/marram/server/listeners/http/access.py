@@ -6,6 +6,8 @@
 * Cross-site requests: a write is refused if the browser says that another site caused it. Its
   Sec-Fetch-Site decides, which stays right if a proxy changes Host. Browsers send that only over
   HTTPS and to loopback; without it, Origin has to match Host.
+* Repeated writes: a browser sends a request again by itself if a reused connection breaks before
+  the response. So the web console gives each write an id, and one that was seen before is refused.
 
 Not here: passwords (calls.py).
 Threading: the event loop's thread.
@@ -15,6 +17,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from collections import deque
 from functools import lru_cache
 from typing import Final
 
@@ -23,16 +26,19 @@ from marram.server.listeners.http.api import Request
 from marram.server.listeners.refused import Refused, bad_request
 
 _HOST: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[^:\[\]/@\s]+)(?::\d{1,5})?")
+# A browser repeats a request as soon as its connection breaks, so a few ids are enough.
+_WRITE_IDS_MAX: Final = 256
 
 
 class Access:
-    """The two checks, and the host names that the configuration allows."""
+    """The checks, and the host names that the configuration allows."""
 
     def __init__(self, config: ServerConfig) -> None:
         names = config.allowed_hosts
         self._any_host = "*" in names
         own = {"localhost", config.host, config.announce or config.host}
         self._hosts = {name.lower().strip("[]").rstrip(".") for name in (*own, *names)}
+        self._write_ids: deque[str] = deque(maxlen=_WRITE_IDS_MAX)
 
     def check_host(self, request: Request) -> None:
         """Raise Refused unless the Host header is an address or an allowed name."""
@@ -48,13 +54,18 @@ class Access:
             )
 
     def check_origin(self, request: Request) -> None:
-        """Raise Refused if a page of another site caused the request."""
+        """Raise Refused if a page of another site caused the write, or a browser repeats it."""
         origin = request.header("origin")
         site = request.header("sec-fetch-site")
         foreign = origin is not None and origin.partition("://")[2] != request.header("host")
         if site != "same-origin" and (foreign or site not in (None, "none")):
             message = "writes from other sites' pages are refused; a proxy must not change Host"
             raise Refused(403, "cross_site", message)
+        if origin is not None and (write_id := request.header("x-console-write")):
+            if write_id in self._write_ids:
+                message = "the connection broke, and the request may or may not have run"
+                raise Refused(500, "outcome_unknown", message)
+            self._write_ids.append(write_id)
 
 
 @lru_cache(maxsize=32)
