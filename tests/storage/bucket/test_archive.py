@@ -447,9 +447,7 @@ def test_a_time_that_the_clock_has_skipped_has_all_earlier_writes(world: World) 
 
 
 @pytest.mark.parametrize("step_ms", [-3000, 3000])
-def test_uploads_notice_that_the_clock_was_set(
-    world: World, step_ms: int, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_time_that_a_step_of_the_clock_leaves_open_is_refused(world: World, step_ms: int) -> None:
     writer = world.open()
     writer.upload()
     world.env.set_wall_ms(world.env.wall_ms() + step_ms)
@@ -458,9 +456,12 @@ def test_uploads_notice_that_the_clock_was_set(
         to = RestorePoint(world.env.wall_ms())
         writer.write(4, every_ms=1000)
         writer.upload()
-        caplog.clear()
+        if is_near_step:
+            with pytest.raises(InvalidArgument, match="the clock was set by 3000 ms") as refusal:
+                world.restored(to)
+            surely, perhaps = re.findall(r"--to (\d+)-(\d+)", str(refusal.value))
+            to = RestorePoint(0, *map(int, surely if step_ms > 0 else perhaps))
         assert world.restored(to) == state
-        assert ("may be off by 3000 ms" in caplog.text) == is_near_step
 
 
 def back_up(writer: Writer, keep_ms: int = 0) -> None:

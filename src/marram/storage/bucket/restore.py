@@ -230,6 +230,28 @@ def _check_not_replaced(archive: Archive, end: End, ends: list[End], to: Restore
                 )
 
 
+def _check_dated(segment: Segment, to: RestorePoint, ahead_ms: int) -> None:
+    """Raise InvalidArgument if a step of the wall clock leaves open which writes came before `to`.
+
+    ahead_ms: the clock's offset before the segment, which does not record when that has changed.
+    """
+    if not to.time_ms:
+        return
+    points = []
+    for offset_ms in sorted((ahead_ms, segment.end.ahead_ms)):
+        point = Position(segment.start.epoch, segment.start.sequence)
+        for frame in segment.frames:
+            if frame.time_ms <= to.time_ms + offset_ms:
+                point = Position(frame.epoch, frame.last_sequence)
+        points.append(point)
+    if points[0] != points[1]:
+        raise InvalidArgument(
+            f"the clock was set by {abs(segment.end.ahead_ms - ahead_ms)} ms near {to}, so the "
+            f"backup cannot tell which writes came before that time. `--to {points[0]}` restores "
+            f"only those that surely did, and `--to {points[1]}` all that may have"
+        )
+
+
 def _check_one_history(archive: Archive, found: list[Series], to: RestorePoint) -> None:
     """Raise InvalidArgument if two series have different batches with this sequence number."""
     copies = [copy for series in found if (copy := _copy_for(archive, series, to))]
@@ -400,7 +422,7 @@ class _Restore:
             for segment in self._segments(series, copy, to):
                 end = segment.end
                 if to is not None and 0 < to.time_ms < played_ms - end.ahead_ms:
-                    _logger.warning("the clock was set near %s, so the restore ends earlier", to)
+                    _check_dated(segment, to, ahead_ms)
                     to = None
                     break
                 self._play(segment)
@@ -415,6 +437,7 @@ class _Restore:
                 if end.wall_ms <= to.time_ms if to.time_ms else end.mark.sequence <= to.sequence:
                     played_ms, ahead_ms = end.time_ms, end.ahead_ms
                 elif end.number >= needed:
+                    _check_dated(segment, to, ahead_ms)
                     has_successor = to.time_ms and series.end.epoch > origin.epoch
                     needed = self._next_needed(segment, series.end, to) if has_successor else 0
                     if not needed:
@@ -432,8 +455,6 @@ class _Restore:
         reached = reached_by(self._end)
         if to is not None:
             reached = cut_log(env, target, header, to, self._archive.url, epochs)
-            if to.time_ms and (step_ms := abs(self._end.ahead_ms - ahead_ms)):
-                _logger.warning("the clock was set near %s, which may be off by %d ms", to, step_ms)
             later = [each.wall_ms for each in series.copies if each.segment > self._end.number]
             if to.time_ms and min([*later, series.end.wall_ms]) < self._end.wall_ms - CLOCK_STEP_MS:
                 _logger.warning(SET_BACK, to)
