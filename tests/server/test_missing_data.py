@@ -70,6 +70,14 @@ def test_no_store_is_founded_beside_a_lost_stores_bucket(
     STARTS[way](data, bucket)
 
 
+@pytest.mark.parametrize(("way", "advice"), [("server", "promote"), ("founder", "--cluster PEER")])
+def test_a_server_is_warned_of_a_restore_that_would_undo_the_writes_of_others(
+    tmp_path: Path, bucket: str, way: str, advice: str
+) -> None:
+    with pytest.raises(InvalidArgument, match=f"may lack their last writes: .*{advice}"):
+        STARTS[way](tmp_path / "data", bucket)
+
+
 @pytest.mark.parametrize("is_of_0_10", [False, True])
 def test_no_new_store_adds_to_a_lost_stores_folder(
     tmp_path: Path, is_of_0_10: bool, capsys: pytest.CaptureFixture[str]
