@@ -145,7 +145,7 @@ def test_a_dump_has_the_wall_clock_s_times_and_loads_anywhere() -> None:
     set_clock(world, NOW_S)
     world.client()("SET", "old", "v", "EX", 3600)
     world.settle()
-    (rows,) = _store_rows(marram.DB(world.store), None, None)
+    (rows,) = _store_rows(marram.DB(world.store), None, None, b"")
     assert [row[3] for row in rows] == [(NOW_S + 3600) * 1000]
     for offset_s in (0, -YEAR_S):
         with marram.open("/db", env=machine_at(NOW_S + offset_s)) as db:
