@@ -263,21 +263,22 @@ def test_a_process_with_the_option_replaces_one_that_came_first_without_it(data,
         assert list(restored(url)) == [b"after", b"before"]
 
 
-def test_a_process_without_the_option_keeps_the_log_and_both_report_it(data, url, caplog, capfd):
+def test_an_idle_handle_replaces_a_process_that_only_keeps_the_log(data, url, caplog, capfd):
     with other(data) as ask:
         ask("db.ping()")
         with shared(data, backup_to=url, **OFTEN) as db:
-            with visit(data):
-                until(lambda: db.stats()["backup"]["last_ms"])
+            until(lambda: db.stats()["backup"]["last_ms"])
+            # This lock keeps the handle from moving the store meanwhile.
+            with db._sharing._directory.lock:
                 kill(owner_of(data))
-            ask("db.ping(), db.put(b'k', b'v'), db.checkpoint()")
-            assert "this process lacks backup_to" in capfd.readouterr().err
-            assert restored(url) == {}
+                ask("db.ping(), db.put(b'k', b'v'), db.checkpoint()")
+                assert "this process lacks backup_to" in capfd.readouterr().err
+                assert restored(url) == {}
             with pytest.raises(marram.InvalidArgument, match="is shared with backup_to="):
                 shared(data, backup_to=f"{url}2")
-            wait_uploaded(db)
+            until(lambda: restored(url) == {b"k": b"v"})
             assert "had paused" in caplog.text
-    assert restored(url) == {b"k": b"v"}
+    until(lambda: all(each.name != "marram-uploads" for each in threading.enumerate()))
     check_one_series(url)
 
 

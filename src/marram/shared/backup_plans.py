@@ -8,7 +8,7 @@ Rule uploads-are-asked-for: only a server uploads for a shared directory. That i
 with --backup-to, or a background owner that an asking process has started, and that inherits its
 environment. Such an owner keeps the store until it exits. If it is killed, a process that has not
 asked may come next. That process could have a different endpoint or different credentials, so it
-only keeps the log, and is replaced by the next process that asks for backups (connect.py).
+only keeps the log, and is replaced by a process that asks, even by an idle one (sharing.py).
 
 If the store's owner is uploading, owner.lock has its plan under the key BACKUP.
 

@@ -32,6 +32,8 @@ import sys
 import threading
 from collections.abc import Callable, Collection
 from contextlib import ExitStack, suppress
+from functools import partial
+from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
 
@@ -55,7 +57,7 @@ from marram.foundation.env.processes import is_log_held
 from marram.foundation.env.resource import Resource
 from marram.foundation.native.stack import check_stack
 from marram.foundation.options import Options, options_from
-from marram.shared.backup_plans import BACKUP_ERROR, agree, asked_plan, plan_in
+from marram.shared.backup_plans import BACKUP, BACKUP_ERROR, agree, asked_plan, plan_in
 from marram.shared.connect import (
     ALONE,
     HAND_BACK_S,
@@ -83,6 +85,8 @@ _logger = logging.getLogger("marram.backup")
 # If hand-overs are at least this far apart, their pauses are tolerable, and the store is handed
 # back without extra delay.
 _RARE_S: Final = 600.0
+# A handle with `backup_to` checks this often that the process which has the store uploads.
+_UPLOADS_CHECK_S: Final = 1.0
 
 
 class _Directory:
@@ -413,10 +417,24 @@ class Sharing(OwnerConnector, Resource):
         An inherited or unpickled handle must take that lock again in its new process.
         """
         if self.plan is not None:
-            self._asking_pid = posix_env().pid()
+            is_first, self._asking_pid = self._asking_pid != posix_env().pid(), posix_env().pid()
             # This fails if the directory was removed, which the next call reports.
             with suppress(OSError):
                 self._asking.show()
+            if is_first and _host_suits_threads():
+                closes: SimpleQueue[None] = SimpleQueue()
+                self.on_close(closes, lambda queue: queue.put(None))
+                # Without this thread, uploads resume at the handle's next call.
+                with suppress(RuntimeError):
+                    posix_env().start("marram-uploads", partial(_keep_uploading, ref(self), closes))
+
+    def resume_uploads(self) -> None:
+        """Move the store to an owner that uploads, if a process without `backup_to` has it."""
+        # The lock keeps close() from ending this handle's presence before connect() shows it.
+        with self._directory.lock:
+            is_open = self._agreed is not None and not self.is_closing
+            if is_open and BACKUP not in self._owner_info() and self._is_outdated():
+                self.connect().close()
 
     def _reach(self) -> socket.socket:
         notice_fork()
@@ -499,6 +517,22 @@ class Sharing(OwnerConnector, Resource):
                 with listener, suppress(OSError):
                     posix_env().remove(f"{self.name}/{OWNER_SOCKET}")
             raise
+
+
+def _keep_uploading(reference: ref[Sharing], closes: SimpleQueue[None]) -> None:
+    """Run a thread that resumes the uploads for an idle handle, until that is closed or dropped.
+
+    The thread ends at an error, because each further attempt could move the store again.
+    """
+    while (sharing := reference()) is not None and not sharing.is_closing:
+        try:
+            sharing.resume_uploads()
+        except (Error, OSError) as error:
+            _logger.error("uploads of %s pause until the next call: %s", sharing.name, error)
+            return
+        del sharing
+        with suppress(Empty):
+            closes.get(timeout=_UPLOADS_CHECK_S)
 
 
 def _host_suits_threads() -> bool:
