@@ -410,6 +410,26 @@ def test_a_store_that_lags_does_not_take_the_folder_over(
 
 
 @on_memory
+def test_servers_that_begin_a_folder_at_once_share_one_archive(written: Written) -> None:
+    machine, look = written.machine, FolderBackup._archives
+    written.write(1)
+    backup(written.store, "/lagging")
+    written.write(1)
+
+    def look_too_early(folder: FolderBackup) -> object:
+        found = look(folder)
+        with patch.object(FolderBackup, "_archives", look):
+            run(written)
+        return found
+
+    with another(written, "/lagging") as lagging:
+        with patch.object(FolderBackup, "_archives", look_too_early):
+            FolderBackup(lagging, ROOT).run()
+    assert machine.list_dir(ROOT) == ["archive"]
+    assert written.restored(ROOT, None) == written.state
+
+
+@on_memory
 def test_a_replica_without_its_primary_makes_no_further_copies(written: Written) -> None:
     written.write(1)
     written.store.checkpoint()
@@ -473,6 +493,19 @@ def test_an_earlier_folder_keeps_its_points_and_its_retention_beside_the_archive
     assert recorded_retentions(archive_in(env, f"{ROOT}/archive")) == {30 * DAY_S}
     assert verify_folder(env, ROOT, "/scratch")[0].ok
     assert before.items() <= sizes_in(env).items()
+
+
+def test_first_runs_that_fail_on_a_full_disk_begin_only_one_archive() -> None:
+    env = Earlier("memory").env
+    with marram.open("/data", env=env) as db:
+        for _ in range(2):
+            with (
+                patch.object(env, "free_bytes", return_value=0),
+                pytest.raises(OSError, match="free"),
+            ):
+                FolderBackup(db.store, ROOT).run()
+        FolderBackup(db.store, ROOT).run()
+    assert [each for each in env.list_dir(ROOT) if "archive" in each] == ["archive"]
 
 
 @pytest.mark.parametrize("name", ["restored", "put back", "promoted", "another"])

@@ -146,6 +146,8 @@ class FolderBackup:
 
     def _add(self, verifies: bool) -> End:
         """Add to the first archive that takes the store, or else to a new one."""
+        # Choose the new name first, so that servers which begin together choose the same one.
+        new_path = next_archive(self._env, self._root)
         store, (found, refusals) = self._store, self._archives()
         for archive, end in found:
             if self.end is None and end is not None and end.store_id == store.store_id:
@@ -158,7 +160,7 @@ class FolderBackup:
                         return end
                     _check_not_succeeded(store, archive, end)
                 refusals.append(str(error))
-        archive = archive_in(self._env, next_archive(self._env, self._root))
+        archive = archive_in(self._env, new_path)
         if refusals:
             _logger.warning(
                 "this store's backups go to %s from now on, because %s. No run deletes the backups "
@@ -167,7 +169,11 @@ class FolderBackup:
                 refusals[0].partition(": name another")[0],
             )
         make_directory(self._env, archive.url)
-        return self._upload(archive, verifies)
+        try:
+            return self._upload(archive, verifies)
+        except Replaced:
+            # Another server has begun that archive meanwhile.
+            return self._add(verifies)
 
     def _archives(self) -> tuple[list[tuple[Archive, End | None]], list[str]]:
         """Return the archives with their ends, the likeliest first, and why others are left out."""

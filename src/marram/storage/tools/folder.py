@@ -31,6 +31,8 @@ _logger = logging.getLogger("marram.backup")
 
 _ARCHIVE: Final = re.compile(r"archive(?:-([1-9]\d{0,8}))?", re.ASCII)
 _IN_ARCHIVE: Final = ("probe", "log", "copies")
+# A first run that has failed early, or has only just begun, has made only these names.
+_BEGUN: Final = re.compile(rf"keep|probe\.[0-9a-f]+|{layout.LOCK}", re.ASCII)
 
 
 class Backup(NamedTuple):
@@ -101,7 +103,7 @@ def next_archive(env: Env, root: str) -> str:
         number += 1
         path = f"{root}/archive-{number}" if number > 1 else f"{root}/archive"
         # A single copy, or a folder of the operator's, may have this name.
-        if not names_in(env, path):
+        if all(map(_BEGUN.fullmatch, names_in(env, path))):
             return path
 
 
