@@ -34,7 +34,7 @@ from marram.storage.tools.folder import archives_in, is_folder
 from marram.storage.tools.restore import RestorePoint, parse_restore_point
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault
-from tests.storage.bucket.folders import periodic_backups, restore_from
+from tests.storage.bucket.folders import extend, periodic_backups, restore_from
 from tests.storage.tools import test_backup
 from tests.storage.tools.test_backup import DAY_MS, ENGINES, Written, held
 from tests.storage.tools.test_backup_lives import copy_files, files_in
@@ -366,6 +366,20 @@ def test_a_restored_store_continues_the_folder_and_outranks_its_single_copies(
 
 
 @on_memory
+def test_a_time_before_a_failover_is_restored_if_two_backups_cover_it(written: Written) -> None:
+    run(written)
+    backup(written.store, f"{ROOT}/earlier")
+    written.write(2)
+    # In a rolling upgrade, the earlier release adds to its own backup meanwhile.
+    extend(written.store, f"{ROOT}/earlier")
+    promote(written.store)
+    written.machine.advance(10)
+    run(written)
+    for time_ms, sequence in written.times.items():
+        assert written.restored(ROOT, RestorePoint(time_ms)) == written.states[sequence]
+
+
+@on_memory
 def test_a_returning_primary_leaves_its_successors_backups_alone(written: Written) -> None:
     machine = written.machine
     written.write(1)
@@ -422,9 +436,9 @@ def test_servers_that_begin_a_folder_at_once_share_one_archive(written: Written)
             run(written)
         return found
 
-    with another(written, "/lagging") as lagging:
-        with patch.object(FolderBackup, "_archives", look_too_early):
-            FolderBackup(lagging, ROOT).run()
+    race = patch.object(FolderBackup, "_archives", look_too_early)
+    with another(written, "/lagging") as lagging, race:
+        FolderBackup(lagging, ROOT).run()
     assert machine.list_dir(ROOT) == ["archive"]
     assert written.restored(ROOT, None) == written.state
 

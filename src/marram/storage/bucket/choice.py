@@ -126,8 +126,14 @@ def _differs(env: Env, other: Backup, best: Backup, to: RestorePoint | None) -> 
     if to is None:
         return is_later or _has_diverged(env, other, best)
     if to.time_ms:
-        return is_later or other.epoch != best.epoch
+        return is_later or (other.epoch != best.epoch and not _has_all_of(env, best, other))
     return _differ_at(env, other, best, to)
+
+
+def _has_all_of(env: Env, best: Backup, other: Backup) -> bool:
+    """Whether `best` continues the end of `other`, as after a failover that has lost no write."""
+    end = RestorePoint(sequence=other.stop)
+    return best.holds(end) and not _differ_at(env, other, best, end)
 
 
 def _has_diverged(env: Env, other: Backup, best: Backup) -> bool:
