@@ -361,7 +361,12 @@ def test_a_restored_store_continues_the_folder_and_outranks_its_single_copies(
     machine.advance(10)
     with another(written, "/restored store") as store:
         FolderBackup(store, ROOT).run()
-    assert written.restored(ROOT, None) == written.states[3]
+        assert written.restored(ROOT, None) == written.states[3]
+        for name in (b"monday", b"tuesday"):
+            machine.advance(10)
+            store.wait(store.write(Batch(None, [put(0, b"copy", name)])))
+            backup(store, f"{ROOT}/{name.decode()}")
+            assert written.restored(ROOT, None) == {**written.states[3], b"copy": name}
     assert written.restored(ROOT, RestorePoint(0, 1, 6)) == written.state
 
 

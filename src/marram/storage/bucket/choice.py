@@ -66,6 +66,10 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> str:
     best = max(holding, key=lambda each: (each.epoch, each.stop, each.ended_ms, each.series))
     rivals = [each for each in holding if _differs(env, each, best, to)]
     if to is None:
+        if not best.series:
+            # A store that continues an archive outranks whatever that archive does.
+            for series in [each for each in found if each.series and each not in rivals]:
+                rivals = [each for each in rivals if _differs(env, each, series, None)]
         _check_none_later(root, best, unreadable)
         if uncopied and (uncopied.store_id, uncopied.mark.sequence) != (best.store_id, best.stop):
             why = "the full copy of the newest backup was not finished"
