@@ -43,6 +43,7 @@ from marram.cli.options import (
     store_options,
 )
 from marram.cli.progress import Callback
+from marram.cli.shell.parse import unquote
 from marram.cli.sink import Batches, Sink, in_doubt, longest, sink_for
 from marram.errors import Error, InvalidArgument
 from marram.foundation.coding.entry import TYPE_STRING
@@ -219,7 +220,7 @@ def load(
     if key is not None and (by_name or not key):
         raise click.UsageError("give --key with the name of a field, or --by-name")
     dialect = Dialect(quotes, pad_rows, one_header)
-    plan = _Plan(key, within, os.fsencode(prefix), into or 0, dialect) if key or by_name else None
+    plan = _Plan(key, within, unquote(prefix), into or 0, dialect) if key or by_name else None
     if plan is None and (prefix or within is not None or into is not None):
         raise click.UsageError("--prefix, --in and --keyspace need --key or --by-name")
     report = _Report()

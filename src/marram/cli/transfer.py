@@ -33,6 +33,7 @@ from marram.cli.options import (
     store_options,
 )
 from marram.cli.progress import Callback
+from marram.cli.shell.parse import unquote
 from marram.errors import ConnectionLost, ServerError, Unsupported
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.event import Event
@@ -83,7 +84,7 @@ def dump(location: Location, only: int | None, prefix: str, file: str) -> None:
     """
     name = file.lower()
     with ExitStack() as stack:
-        lines = stack.enter_context(closing(_lines(location, only, os.fsencode(prefix))))
+        lines = stack.enter_context(closing(_lines(location, only, unquote(prefix))))
         if file == "-":
             _write_to_stdout(lines)
             return
