@@ -218,7 +218,6 @@ def _two_shards(trial: Trial) -> tuple[Running, Running]:
     target = _found(trial, "b", cluster=source.server.addresses["frame"], shard="new")
     for node in (source, target):
         until(lambda node=node: _count_shards(node) == 2, "the shards to know each other")
-    trial.add_user(target)
     trial.fill(source)
     trial.connect(source)
     return source, target

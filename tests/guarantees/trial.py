@@ -248,7 +248,9 @@ class Trial:
 
     def fill(self, running: Running) -> None:
         """Write the user of all calls, and their data."""
-        self.add_user(running)
+        with running.connect() as client:
+            rules = f"ACL SETUSER {USER} on >{PASSWORD} ~* &* +@all"
+            assert client.ask(*rules.encode().split()) == OK
         with self.witness(running) as witness:
             for cell, caller in zip(self.cells, self._callers, strict=True):
                 if subject := cell.interface.subject:
@@ -257,11 +259,6 @@ class Trial:
             self.job = witness.db.queue(QUEUE).put("first")
             witness.db.put_many({FIRST: BEFORE, SECOND: BEFORE})
             self._filled_at = str(running.server.store.position)
-
-    def add_user(self, running: Running) -> None:
-        with running.connect() as client:
-            rules = f"ACL SETUSER {USER} on >{PASSWORD} ~* &* +@all"
-            assert client.ask(*rules.encode().split()) == OK
 
     def connect(self, place: Running | Path) -> None:
         """Connect all clients to a server, or name a directory, and begin the calls that ask to."""

@@ -192,6 +192,22 @@ def test_a_new_shard_takes_what_a_single_server_has_defined(net: Net) -> None:
     assert (accepting(net, "ada", "one"), run(net, "b", "FCALL", "f", "0")) == ("ab", b"1")
 
 
+@pytest.mark.parametrize("alone_ms", [0, 5000])
+def test_a_new_shard_accepts_a_change_as_soon_as_it_knows_its_cluster(
+    net: Net, alone_ms: int
+) -> None:
+    begin(net, "a")
+    net.delay_ms = lambda: 5
+    disk = vanish(net, "a")
+    net.world("b", cluster="new", beside="a")
+    net.advance(alone_ms)
+    net.world("a", machine=disk)
+    while not shard(net, "b").slot_map.present:
+        net.advance(1)
+    assert run(net, "b", "ACL", "SETUSER", "ada", "on", ">one") == OK
+    assert accepting(net, "ada", "one") == "ab"
+
+
 def test_a_change_also_waits_for_a_shard_that_only_another_one_knows(net: Net) -> None:
     begin(net, "ab")
     run(net, "a", "ACL", "SETUSER", "ada", "on", ">one")

@@ -125,7 +125,7 @@ class Vetting:
         self._shard = shard
         self._exemption = exemption
         self._has_definitions = has_definitions
-        self._leads_since_ns = shard.now_ns()
+        self._leads_since_ns = self._asks_since_ns = shard.now_ns()
         self._has_asked = self._leads_since_ns < exemption.until_ns
         self._heard_ns: dict[bytes, int] = {}  # when each shard's gossip last arrived
         self._doubted_ns: dict[bytes, int] = {}  # when each shard's tentative map first arrived
@@ -143,8 +143,12 @@ class Vetting:
         """
         shard = self._shard
         if not self._has_asked:
-            is_late = shard.now_ns() - self._leads_since_ns >= ASK_NS
-            self._has_asked = is_late or not self.is_asking
+            if shard.slot_map.is_blank:
+                # A new shard can only begin to ask once it has met its cluster.
+                self._asks_since_ns = shard.now_ns()
+            else:
+                is_late = shard.now_ns() - self._asks_since_ns >= ASK_NS
+                self._has_asked = is_late or not self.is_asking
             self._state.update_hold()
         if self._has_asked:
             self._exemption.renew(shard.now_ns())
