@@ -232,6 +232,15 @@ def test_of_two_simultaneous_changes_the_one_that_holds_is_acknowledged(net: Net
     assert accepting(net, "ada", "b") == "ab"
 
 
+def test_a_client_may_remove_a_password_at_every_shard(net: Net) -> None:
+    begin(net, "abc")
+    for rules in ("on", ">one", ">two"), ("<one", "+get"):
+        assert [run(net, name, "ACL", "SETUSER", "ada", *rules) for name in "abc"] == [OK] * 3
+    assert (accepting(net, "ada", "one"), accepting(net, "ada", "two")) == ("", "abc")
+    for rules in ("<mistyped",), ("<one", "+set"):
+        assert "does not exist" in run(net, "b", "ACL", "SETUSER", "ada", *rules).text
+
+
 @needs_lua
 def test_a_client_may_send_each_change_of_functions_to_every_shard(net: Net) -> None:
     clients = begin(net, "abc")
@@ -305,6 +314,10 @@ def test_a_shard_with_a_users_file_keeps_its_users_to_itself(net: Net) -> None:
         assert run(net, name, "ACL", "SETUSER", name, "on", ">one") == OK
     net.advance(3000)
     assert [accepting(net, name, "one") for name in "ab"] == ["a", "b"]
+    # Without its file, it has the cluster's users before it runs a command.
+    net.world("b", machine=vanish(net, "b"))
+    assert run(net, "b", "DBSIZE") == 0
+    assert [accepting(net, name, "one") for name in "ab"] == ["ab", ""]
 
 
 def test_a_client_cannot_send_definitions_as_a_shard(net: Net) -> None:

@@ -178,6 +178,7 @@ class Exchange(Versioning):
         # This counts the changes that were made or taken. The state at the start is the first one.
         self._changes = 1
         self._changing: dict[bytes, Version] = {}  # the versions of the running command
+        self._replaced: dict[bytes, bytes] = {}  # see replaced_text()
         self._written_at = 0  # the position of this leader's last change or merge
         self._answered_ns = 0  # when the first shard answered
 
@@ -235,6 +236,10 @@ class Exchange(Versioning):
         version = self._versions.of(name)
         is_same = version.digest == digest_of(text) and version != Version()
         return is_same and bool(self._shard.slot_map.present)
+
+    def replaced_text(self, name: bytes) -> bytes:
+        """See Versioning."""
+        return self._replaced.get(name, b"")
 
     def _lacking(self, waiting: _Waiting) -> list[bytes]:
         present = self._shard.slot_map.present
@@ -464,6 +469,9 @@ class Exchange(Versioning):
             return
         changes = [*self._definitions.changes_for(texts), *self._versions.rows_for(versions)]
         self._state.append(changes, is_row=False)
+        for name, text in texts.items():
+            if (before := self._definitions.text_of(name)) != text:
+                self._replaced[name] = before if text else b""
         self._written_at, self._changes = self._shard.store.last, self._changes + 1
         self._definitions.row_changed()
         self._versions.written(versions)

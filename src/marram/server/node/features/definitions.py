@@ -27,6 +27,10 @@ class Versioning:
         """Whether a command must succeed although the definition has this text already."""
         return False
 
+    def replaced_text(self, name: bytes) -> bytes:
+        """Return the text that another shard's last change has replaced here; b"" if none."""
+        return b""
+
 
 class Definitions(Protocol):
     """All definitions of one kind in this node's store."""

@@ -241,10 +241,19 @@ class Users:
         try:
             user = user.set(rules, self._find)
         except RuleError as error:
-            raise CommandError(f"ERR {error}") from None
+            # Clients may send a change to each shard, and a password can be removed only once.
+            if not self._has_led_to(user, versioning.replaced_text(_raw(name)), rules):
+                raise CommandError(f"ERR {error}") from None
         self._check_round_trip(user)
         self._check_links(user)
         self._store({name: user}, versioning)
+
+    def _has_led_to(self, user: User, line: bytes, rules: Sequence[str]) -> bool:
+        """Whether these rules turn an earlier line of a user into that user."""
+        try:
+            return bool(line) and str(self._read(line).set(rules, self._find)) == str(user)
+        except RuleError:
+            return False
 
     def _check_links(self, user: User) -> None:
         """Raise CommandError if this change to "default" would lock out replicas or other nodes."""
