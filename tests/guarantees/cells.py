@@ -51,6 +51,7 @@ class Trait(Flag):
     COPIES = auto()  # it makes a backup or another copy, and shows what that holds
     LOCKS = auto()  # it takes the write lock, and so is called last
     ONE_SHARD = auto()  # it covers only the keys of the shard that it is sent to
+    ANY_NODE = auto()  # every node of a cluster answers it, for all shards
     KEYLESS = auto()  # a user's key patterns do not limit it
     RELAYS = auto()  # it needs a cluster
     DIRECTORY = auto()  # it opens a directory, and does not connect to a server
@@ -61,7 +62,7 @@ LEVEL, CHECKS, FREES, POSITION = Trait.LEVEL, Trait.CHECKS, Trait.FREES, Trait.P
 SCANS, EARLY, FOLLOWS, LOCAL = Trait.SCANS, Trait.EARLY, Trait.FOLLOWS, Trait.LOCAL
 NOTIFIES, COPIES, KEYLESS = Trait.NOTIFIES, Trait.COPIES, Trait.KEYLESS
 LOCKS, ONE_SHARD, RELAYS, DIRECTORY = Trait.LOCKS, Trait.ONE_SHARD, Trait.RELAYS, Trait.DIRECTORY
-LATE = Trait.LATE
+LATE, ANY_NODE = Trait.LATE, Trait.ANY_NODE
 ALL, NONE = WRITES | READS | TENDS | OPERATES, Trait(0)
 
 

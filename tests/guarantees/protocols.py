@@ -8,6 +8,7 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from http.client import HTTPResponse
 from importlib import import_module
 from itertools import chain, islice
@@ -24,6 +25,7 @@ from marram.foundation.protocol.replies import ErrorReply
 from tests.guarantees.cells import (
     A_USER,
     AFTER,
+    ANY_NODE,
     BEFORE,
     CHECKS,
     COPIES,
@@ -462,8 +464,14 @@ def _node_stats(it: Http) -> None:
     it.get(f"/v1/nodes/{it.trial.server.server.node.replication.node_id.hex()}/stats")
 
 
+def _at_any_node(interface: Interface) -> Interface:
+    return replace(interface, traits=interface.traits & ~ONE_SHARD | ANY_NODE)
+
+
 def _http(name: str, traits: Trait, call: Any, subject: Subject | None = None) -> Interface:
-    return Interface(f"HTTP {name}", traits, Http, call, subject)
+    interface = Interface(f"HTTP {name}", traits, Http, call, subject)
+    is_of_keys = name.partition(",")[0] in ("put", "delete", "get", "scan", "batch", "watch")
+    return _at_any_node(interface) if is_of_keys else interface
 
 
 _VALUE = {"value": NEW.decode(), "encoding": "utf-8"}
@@ -624,7 +632,7 @@ GRPC = [
     Interface("gRPC Watch, with a copy", _COPYING_FEED, Grpc, lambda it: _watch(it, snapshot=True)),
 ]
 
-INTERFACES = [*RESP, *FRAMED, *HTTP, *GRPC]
+INTERFACES = [*RESP, *FRAMED, *HTTP, *map(_at_any_node, GRPC)]
 
 WITHOUT_A_CALL = {
     "frame PING": "it is the login, with which each framed call begins",

@@ -22,6 +22,7 @@ from tests.api.client.faces import url_of
 from tests.e2e.cluster import until
 from tests.guarantees.cells import (
     ALL,
+    ANY_NODE,
     BEFORE,
     CHECKS,
     COPIES,
@@ -34,6 +35,7 @@ from tests.guarantees.cells import (
     KEYLESS,
     LATE,
     LEVEL,
+    LOCAL,
     NO_KEY,
     NO_USER,
     NONE,
@@ -120,6 +122,8 @@ NO_SERVER = Excuse("no server runs", but=DIRECTORY)
 NO_CLUSTER = Excuse("there is no cluster", RELAYS)
 NO_NOTIFICATIONS = Excuse("notifications are not replicated", NOTIFIES)
 ONLY_FEEDS = Excuse("it does not read the log", but=FOLLOWS)
+ONLY_FORWARDED = Excuse("a follower does not pass it on", but=ANY_NODE)
+FORWARDED = served(ANY_NODE, but=CHECKS)
 ONLY_POSITIONS = Excuse("it cannot ask for a position", but=POSITION)
 
 
@@ -766,7 +770,7 @@ def a_replica_of_a_bucket(trial: Trial) -> None:
 # -- a cluster -------------------------------------------------------------------------------------
 
 
-@situation(LINEARIZABLE, NO_NOTIFICATIONS)
+@situation(LINEARIZABLE, ISOLATED, FORWARDED, NO_NOTIFICATIONS)
 def a_follower_that_is_behind(trial: Trial) -> None:
     leader, follower, _ = nodes = _shard(trial)
     trial.connect(follower)
@@ -787,6 +791,32 @@ def a_leader_that_is_cut_off(trial: Trial) -> None:
         _pad(_elect(others), 300)
     leader.server.env.resume_clock()
     trial.end(_leader_of(others))
+
+
+@situation(ONLY_FORWARDED)
+def a_follower_whose_leader_is_cut_off(trial: Trial) -> None:
+    """It passes the calls on to that leader, which applies the writes and rolls them back."""
+    leader, *others = _shard(trial)
+    trial.connect(leader)
+    with trial.cut_off(leader):
+        trial.begin_change()
+        trial.reconnect(others[0])
+        trial.call(wait=False)
+        _pad(_elect(others), 300)
+    leader.server.env.resume_clock()
+    trial.end(_leader_of(others))
+
+
+@situation(NO_ACCESS, ONLY_FORWARDED, Excuse("the follower answers it by itself", LOCAL))
+def a_follower_that_has_missed_the_deletion_of_a_user(trial: Trial) -> None:
+    leader, follower, _ = nodes = _shard(trial)
+    trial.connect(follower)
+    with trial.cut_off(follower):
+        with trial.witness(leader) as witness:
+            witness.ask("ACL", "DELUSER", USER)
+        trial.change(leader)
+        trial.call()
+    trial.end(_elect(nodes))
 
 
 @situation(LINEARIZABLE, NO_NOTIFICATIONS)
@@ -814,11 +844,10 @@ def a_node_that_finds_no_leader(trial: Trial) -> None:
     trial.end(_elect(nodes))
 
 
-@situation(LINEARIZABLE)
-def a_leader_that_stops(trial: Trial) -> None:
-    """It hands over while the calls wait for the followers' syncs."""
+def _stop_leader(trial: Trial, called: int) -> None:
+    """It hands over while the calls wait for the followers' syncs. called: 0 for the leader."""
     leader, *others = nodes = _shard(trial)
-    trial.connect(leader)
+    trial.connect(nodes[called])
     trial.change(leader)
     for node in others:
         node.server.env.close_gate()
@@ -831,12 +860,24 @@ def a_leader_that_stops(trial: Trial) -> None:
     trial.end(_leader_of(others))
 
 
+@situation(LINEARIZABLE)
+def a_leader_that_stops(trial: Trial) -> None:
+    _stop_leader(trial, called=0)
+
+
+@situation(LINEARIZABLE, served(FOLLOWS), ONLY_FORWARDED)
+def a_follower_whose_leader_stops(trial: Trial) -> None:
+    _stop_leader(trial, called=1)
+
+
 # -- shards ----------------------------------------------------------------------------------------
 
 ALL_SHARDS = Excuse("it covers one shard, which need not have the keys", ONE_SHARD)
 
 
-@situation(LINEARIZABLE, ALL_SHARDS, Excuse("it would miss keys that move meanwhile", COPIES))
+@situation(
+    LINEARIZABLE, FORWARDED, ALL_SHARDS, Excuse("it would miss keys that move meanwhile", COPIES)
+)
 def a_slot_that_is_being_copied(trial: Trial) -> None:
     source, target = _two_shards(trial)
     _begin_move(target)
@@ -848,7 +889,7 @@ def a_slot_that_is_being_copied(trial: Trial) -> None:
     trial.end(source)
 
 
-@situation(LINEARIZABLE, ALL_SHARDS)
+@situation(LINEARIZABLE, FORWARDED, ALL_SHARDS)
 def a_slot_in_transit(trial: Trial) -> None:
     """The source has given it away, and the target has yet to take it."""
     source, target = _two_shards(trial)
@@ -862,7 +903,7 @@ def a_slot_in_transit(trial: Trial) -> None:
     trial.end(source)
 
 
-@situation(LINEARIZABLE, ALL_SHARDS)
+@situation(LINEARIZABLE, FORWARDED, ALL_SHARDS)
 def a_slot_that_has_moved(trial: Trial) -> None:
     """The source has yet to delete its old keys of that slot."""
     source, target = _two_shards(trial)
