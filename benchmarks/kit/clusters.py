@@ -3,6 +3,7 @@
 A cluster's function yields the client port of the leader once all three nodes vote, and stops the
 nodes afterwards. All settings but those given are the defaults.
 
+With `follower`, which is "http" or "grpc", it yields a follower's port for that protocol instead.
 With `sync_ms`, each sync takes that much longer (slow_syncs.c).
 
 Threading: the main thread.
@@ -33,15 +34,17 @@ _START_S = 120
 
 @contextmanager
 def marram_cluster(
-    directory: str, election_ms: int, *options: str, sync_ms: int = 0
+    directory: str, election_ms: int, *options: str, sync_ms: int = 0, follower: str = ""
 ) -> Iterator[int]:
     """One shard of three nodes. Raises Error."""
     with ExitStack() as stack:
         nodes, joins = [], "new"
         python = _with_slow_syncs(sys.executable, sync_ms, directory)
         options += "--election-timeout-ms", str(election_ms)
-        for folder in _folders(directory):
-            program = Marram(frames=True, options=("--cluster", joins, *options), python=python)
+        ports = free_ports(_NODES)
+        for folder, port in zip(_folders(directory), ports, strict=True):
+            own = ("--cluster", joins, *([f"--{follower}-port={port}"] if follower else ()))
+            program = Marram(frames=True, options=(*own, *options), python=python)
             nodes.append(stack.enter_context(program.running(str(folder), "sync")))
             joins = f"{HOST}:{nodes[0].frame_port}"
 
@@ -52,11 +55,15 @@ def marram_cluster(
             is_ready = status["healthy"] and voters == _NODES
             return int(leaders(shard)[0].rpartition(":")[2]) if is_ready else None
 
-        yield _elected(leader)
+        led_at = _elected(leader)
+        others = (port for port, node in zip(ports, nodes, strict=True) if node.port != led_at)
+        yield next(others) if follower else led_at
 
 
 @contextmanager
-def etcd_cluster(directory: str, election_ms: int, *, sync_ms: int = 0) -> Iterator[int]:
+def etcd_cluster(
+    directory: str, election_ms: int, *, sync_ms: int = 0, follower: str = ""
+) -> Iterator[int]:
     """Three members. Raises Error."""
     ports = free_ports(_NODES, apart=2)
     folders = _folders(directory)
@@ -70,7 +77,8 @@ def etcd_cluster(directory: str, election_ms: int, *, sync_ms: int = 0) -> Itera
             command += ["--election-timeout", str(election_ms)]
             member = stack.enter_context(started(command, str(folder), "etcd"))
             stack.callback(member.kill)  # after SIGTERM, the last leader waits for a successor
-        yield _elected(lambda: next(filter(_leads, ports), None))
+        led_at = _elected(lambda: next(filter(_leads, ports), None))
+        yield next(port for port in ports if port != led_at) if follower else led_at
 
 
 @contextmanager
