@@ -37,8 +37,8 @@ FACES = {
     "resp": _SERVED,
     "multi": _SERVED,
     "lua": _SERVED,
-    "http": {"server"},
-    "grpc": {"server"},
+    "http": _SERVED,
+    "grpc": _SERVED,
     "frames": {"server"},
 }
 """The ways to a store besides a handle. This and the next tables say which systems have each."""
@@ -284,7 +284,7 @@ def draw(seed: int) -> Plan:
         if system in systems
         and _NEEDS.get(name, "") in copies | {""}
         and not (name == "power" and durability != "sync")
-        and not (name == "fork" and "grpc" in faces)  # grpcio cannot fork during a call
+        and not (name == "fork" and "grpc" in faces and system == "server")
         and not (name == "handover" and "lone voter" in traits)
         and not (name in ("restore", "failover") and copies & {"bucket replica", "series"})
         and not (name == "restore" and ("replica" in copies or "resident" in traits))
@@ -293,6 +293,17 @@ def draw(seed: int) -> Plan:
     ]
     ordinary = [name for name in events if name not in ("all slow", "script", *LIVES, *RETURNS)]
     is_slow = "all slow" in events and slow_sync_ms(seed) and seed not in OF_FAULTS
+    rounds = (
+        _draw_rounds(Random(f"{seed} rounds"), ordinary)
+        + _draw_slow(Random(f"{seed} slow"), ordinary if is_slow else [])
+        + _draw_moves(Random(f"{seed} moves"), events if "bucket" in copies else [])
+        + _draw_script(Random(f"{seed} script"), events)
+        + _draw_lives(Random(f"{seed} lives"), [name for name in events if name in LIVES])
+        + _draw_return(Random(f"{seed} return"), [name for name in events if name in RETURNS])
+    )
+    # grpcio cannot fork during a call. A server does without the fork, and a cluster without gRPC.
+    if any("fork" in names for names in rounds):
+        faces.discard("grpc")
     return Plan(
         seed,
         system,
@@ -303,12 +314,7 @@ def draw(seed: int) -> Plan:
         frozenset(faces),
         frozenset(operations),
         frozenset(copies),
-        _draw_rounds(Random(f"{seed} rounds"), ordinary)
-        + _draw_slow(Random(f"{seed} slow"), ordinary if is_slow else [])
-        + _draw_moves(Random(f"{seed} moves"), events if "bucket" in copies else [])
-        + _draw_script(Random(f"{seed} script"), events)
-        + _draw_lives(Random(f"{seed} lives"), [name for name in events if name in LIVES])
-        + _draw_return(Random(f"{seed} return"), [name for name in events if name in RETURNS]),
+        rounds,
         writers=one("writers", {1: 1, 2: 2, 3: 2, 4: 1}),
         steps=one("steps", {20: 2, 50: 2, 120: 1}),
         is_shrunk=one("shrunk", {True: 4, False: 1}),

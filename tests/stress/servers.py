@@ -170,7 +170,7 @@ class Served(System):
     def leader(self) -> Server:
         return self.holder
 
-    def address(self) -> Address:
+    def address(self, face: str) -> Address:
         return self.holder.address
 
     def where(self) -> list[str]:
@@ -216,6 +216,10 @@ class Primary(Served):
 class Cluster(Served):
     """One shard. On a busy machine it may hold an election at any time."""
 
+    def __init__(self, plan: Plan, folder: Path, shim: Path) -> None:
+        super().__init__(plan, folder, shim)
+        self._balancer = plan.random("balancer")
+
     def start(self) -> None:
         self.disturb()
         for name in "a" if "lone voter" in self.plan.traits else "abc":
@@ -246,6 +250,14 @@ class Cluster(Served):
     def leader(self) -> Server:
         self.holder = until("a leader", lambda: next(filter(Server.is_primary, self.nodes), None))
         return self.holder
+
+    def address(self, face: str) -> Address:
+        """Every node answers HTTP and gRPC, for all shards."""
+        if face not in ("http", "grpc"):
+            return super().address(face)
+        node = self._balancer.choice(self.nodes)
+        print(f"{face} goes to {node.name}; the holder is {self.holder.name}", flush=True)
+        return node.address
 
     def victim(self) -> Machine:
         return self.leader() if self.random.random() < 0.7 else self.random.choice(self.nodes)

@@ -103,8 +103,8 @@ class System:
         """Those that hold the whole store once the system has stopped."""
         return [self.holder.data]
 
-    def address(self) -> Address:
-        """The server for the faces of wires.py."""
+    def address(self, face: str) -> Address:
+        """The server for a face of wires.py."""
         raise NotImplementedError
 
     def program_of(self, writer: int) -> Program:

@@ -9,7 +9,8 @@ import base64
 import json
 import socket
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -43,9 +44,11 @@ _ERRORS = {
             "LOADING",
             "UNBLOCKED",
             "read_only",
+            "no_leader",
             "not_ready",
             "loading",
             "stopping",
+            "ended",
         ),
         marram.NotLeader,
     ),
@@ -357,6 +360,25 @@ class Http(_Batches):
             query["cursor"] = page["cursor"]
         return rows[:limit]
 
+    def watch(self, prefix: bytes, after: str) -> Iterator[tuple[str, bytes, bytes]]:
+        """The position, key and value of each put."""
+        query, position = {"prefix": prefix, "after": after}, ""
+        try:
+            self._connection.request("GET", f"/v1/watch?{urlencode(query)}", None, self._headers)
+            with self._connection.getresponse() as response:
+                if response.status != 200:
+                    raise _error((answer := json.load(response))["error"]["code"], answer)
+                for line in response:
+                    name, _, text = line.decode().strip().partition(": ")
+                    if name == "id":
+                        position = text
+                    elif name == "data" and "error" in (event := json.loads(text)):
+                        raise _error(event["error"]["code"], event)
+                    elif name == "data" and event["kind"] == "put":
+                        yield position, event["key"].encode(), base64.b64decode(event["value"])
+        except self._cut_short as error:
+            raise EOFError from error
+
     def _ask(self, method: str, path: str, body: object = None) -> Any:
         """The answer; None for a missing key or a failed check."""
         try:
@@ -420,11 +442,20 @@ class Grpc(_Batches):
         entries = self._ask("Scan", start=start, stop=stop, reverse=reverse, limit=limit)
         return [(entry.key, entry.value) for entry in entries]
 
+    def watch(self, prefix: bytes, after: str) -> Iterator[tuple[str, bytes, bytes]]:
+        """As for HTTP."""
+        with self._calling("Watch", prefix=prefix, after=after) as events:
+            yield from ((it.position, it.key, it.value) for it in events if it.kind == it.PUT)
+
     def _ask(self, method: str, **fields: Any) -> Any:
+        with self._calling(method, **fields) as reply:
+            return list(reply) if method == "Scan" else reply
+
+    @contextmanager
+    def _calling(self, method: str, **fields: Any) -> Iterator[Any]:
         request = getattr(self._messages, f"{method}Request")(**fields)
         try:
-            reply = getattr(self._stub, method)(request, metadata=self._login)
-            return list(reply) if method == "Scan" else reply
+            yield getattr(self._stub, method)(request, metadata=self._login)
         except self._failed as error:
             code = dict(error.trailing_metadata() or ()).get("x-marram-error")
             raise _error(code or "outcome_unknown", error) from None

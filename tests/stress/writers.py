@@ -166,7 +166,7 @@ class Writer:
                 return result_of(reply)
             # The store belongs to the parent, which must not notice the child.
             assert reply[0] in ("Forked", "Locked"), f"{name} in a child: {shown(reply)}"
-        address = None if face == "handle" else self._system.address()
+        address = None if face == "handle" else self._system.address(face)
         return self._caller.ask(program, "operate", face, address, self.keyspace, name, arguments)
 
     def _settle(self, what: str, *others: State) -> None:
