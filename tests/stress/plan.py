@@ -256,6 +256,9 @@ def draw(seed: int) -> Plan:
         durability = "sync"
     bound = one("bound", BOUNDS) if system in _LOCAL | {"server"} else "none"
     traits, faces = some("trait", TRAITS, 0.3), some("face", FACES, 0.5)
+    # Few systems have followers, and only these faces go through them.
+    if system == "cluster" and "lone voter" not in traits:
+        faces |= {"http", "grpc"}
     copies = some("copy", COPIES, 0.35)
     if seed in _WITHOUT_BUCKET:
         copies.discard("bucket")
