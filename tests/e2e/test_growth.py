@@ -1,8 +1,8 @@
 """A cluster of real processes grows shard by shard, and shrinks again. Each move has a kill.
 
 TEST_DEPTH=1 reaches 12 shards, as `make qualify` does. The first three have three nodes, the others
-one, and the engines alternate. Clients check their keys for linearizability, and a watch must get
-each of their writes once.
+one, and the engines alternate. Clients check their keys for linearizability, watches must get each
+of their writes once, and scans must miss no key. Those of HTTP and gRPC go to any node.
 """
 
 from __future__ import annotations
@@ -19,9 +19,11 @@ import marram
 from marram.cli.cluster.status import leaders, slots_of
 from marram.foundation.coding.slots import SLOTS
 from tests.depth import DEPTH, SEED, deep
+from tests.e2e.any_node import AnyClient, OpenShards, scanned_anywhere, watched_anywhere
 from tests.e2e.cluster import DEADLINE_S, until
-from tests.e2e.group import load
+from tests.e2e.group import Client, load
 from tests.e2e.test_shards import Shards, await_writes, check, watched
+from tests.stress.wires import Grpc, Http
 
 LETTERS = ascii_lowercase[: deep(12)]
 STORED = {b"stored%d" % number: b"%0100d" % number for number in range(20_000)}
@@ -55,6 +57,16 @@ def move_and_kill(shards: Shards, weights: dict[str, float], rng: random.Random)
     until(lambda: shards.status()["healthy"], "all to be well")
 
 
+def await_watches(clients: list[Client], *watches: dict[bytes, list[int]]) -> None:
+    """Wait until the watches are past the last move. A removed shard takes its log along."""
+    await_writes(clients)
+    count = sum(client.acknowledged for client in clients)
+    until(
+        lambda: all(sum(map(len, list(told.values()))) >= count for told in watches),
+        "the watches to catch up",
+    )
+
+
 def check_stored(shards: Shards) -> None:
     """Each key that was stored at the start is there once, with its value."""
     with marram.connect("marram://{}:{}".format(*shards.address("a0")), timeout=DEADLINE_S) as db:
@@ -64,11 +76,19 @@ def check_stored(shards: Shards) -> None:
 @pytest.mark.timeout(200 * len(LETTERS))
 def test_no_write_is_lost_while_a_cluster_grows_and_shrinks(tmp_path: Path) -> None:
     rng = random.Random(SEED)
-    with Shards(tmp_path, "") as shards:
+    with OpenShards(tmp_path, "") as shards:
         add(shards, 0)
-        with marram.connect("marram://{}:{}".format(*shards.address("a0"))) as db:
+        with marram.connect(
+            "marram://{}:{}".format(*shards.address("a0")), timeout=DEADLINE_S
+        ) as db:
             db.put_many(STORED)
-        with watched(shards) as told, load(shards, 4, 48) as clients:
+        with (
+            watched(shards) as told,
+            watched_anywhere(shards, Http) as told_by_http,
+            watched_anywhere(shards, Grpc) as told_by_grpc,
+            scanned_anywhere(shards, sorted(STORED.items())),
+            load(shards, 6, 48, AnyClient) as clients,
+        ):
             for number in range(1, len(LETTERS)):
                 add(shards, number)
                 move_and_kill(shards, dict.fromkeys(LETTERS[: number + 1], 1.0), rng)
@@ -81,9 +101,12 @@ def test_no_write_is_lost_while_a_cluster_grows_and_shrinks(tmp_path: Path) -> N
             for number in reversed(range(1, len(LETTERS))):
                 weights = dict.fromkeys(LETTERS[:number], 1.0) | {LETTERS[number]: 0.0}
                 move_and_kill(shards, weights, rng)
+                await_watches(clients, told_by_http, told_by_grpc)
                 shards.remove(LETTERS[number])
                 await_writes(clients)
         check_stored(shards)
         assert len(shards.status()["groups"]) == 1
     print(f"{2 * (len(LETTERS) - 1)} kills")
+    print(f"writes by HTTP, gRPC and RESP in turn: {[each.acknowledged for each in clients]}")
     check(clients, told)
+    assert told_by_http == told_by_grpc == {key: told[key] for key in told if key[3:].isdigit()}
