@@ -795,7 +795,7 @@ def a_leader_that_is_cut_off(trial: Trial) -> None:
 
 @situation(ONLY_FORWARDED)
 def a_follower_whose_leader_is_cut_off(trial: Trial) -> None:
-    """It passes the calls on to that leader, which applies the writes and rolls them back."""
+    """The calls come while it still follows that leader, which will roll the change back."""
     leader, *others = _shard(trial)
     trial.connect(leader)
     with trial.cut_off(leader):
