@@ -189,4 +189,7 @@ def test_a_replica_that_cannot_read_which_slots_it_has_still_obeys_its_operator(
     client("REPLICAOF", "NO", "ONE")
     net.settle()
     assert client.result() == OK
+    # It may have only one shard's keys, so a primary must know its slots, too.
+    assert told(client, "GET", "key").code == code
+    monkeypatch.undo()
     assert told(client, "GET", "key") == b"v"
