@@ -83,7 +83,7 @@ def reach_fields(reached: Reached | None, warnings: list[str]) -> dict[str, obje
 def archive_at(place: str, key_file: str) -> Archive | None:
     """Return the archive at a URL, or in a directory that has one; None for any other directory."""
     from marram.foundation.env import posix_env
-    from marram.storage.bucket.plan import PROBE
+    from marram.storage.bucket.objects import PROBE
 
     if "://" in place or posix_env().exists(absolute(f"{place}/{PROBE}")):
         from marram.storage.bucket.archive import Archive

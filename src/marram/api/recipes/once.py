@@ -25,7 +25,6 @@ from marram.api.codecs import auto
 from marram.api.codecs.plain import NotPlain
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
 from marram.api.recipes.passing import is_passing
-from marram.api.recipes.retry import run
 from marram.errors import (
     CrossSlot,
     Error,
@@ -48,6 +47,8 @@ _PAUSE_S: Final = 0.01
 _PAUSE_MAX_S: Final = 0.5
 
 Work = Callable[[AnyTransaction], Awaitable[Any]]
+Commit = Callable[[Work], Awaitable[Any]]
+"""Calls its argument in a transaction, and retries that after conflicts."""
 
 
 class Once:
@@ -70,10 +71,10 @@ class Once:
         self._kept_s: Callable[[], float] = lambda: FOR_EVER_S
         self._transaction: AnyTransaction | None = None
 
-    async def run(self, commit: Callable[[Work], Awaitable[Any]]) -> Any:
+    async def run(self, commit: Commit, commit_own: Commit) -> Any:
         """Return the result of the one attempt with this name that commits.
 
-        commit: calls its argument in a transaction, and retries that after conflicts.
+        commit: has the program's options. commit_own: has none, and is for the empty marker.
         """
         left_s = None
         while True:
@@ -85,7 +86,7 @@ class Once:
                 if is_the_functions or (left_s and left_s() <= 0):
                     raise
                 left_s = left_s or countdown(_SETTLE_S)
-                marker = await self._settle(error, left_s)
+                marker = await self._settle(error, left_s, commit_own)
                 if t is not None:
                     t._is_repeated = True
                 if marker:
@@ -113,12 +114,14 @@ class Once:
         self._kept_s = countdown(self._keep_s / 2, self._db._clock)
         return result
 
-    async def _settle(self, unknown: OutcomeUnknown, left_s: Callable[[], float]) -> bytes:
+    async def _settle(
+        self, unknown: OutcomeUnknown, left_s: Callable[[], float], commit: Commit
+    ) -> bytes:
         """Return the marker. It is empty if the unknown commit has not happened, and never will."""
         pause_s = backoff(_PAUSE_S, _PAUSE_MAX_S)
         while True:
             try:
-                marker: bytes = await run(self._db, self._fence, None)
+                marker: bytes = await commit(self._fence)
             except Error as error:
                 # Passed on as it is, the error would tell the caller that nothing has changed.
                 if not is_passing(error) or left_s() <= 0:

@@ -143,7 +143,7 @@ def run_for(
         return commit(function)
     from marram.api.recipes.once import Once
 
-    return Once(db, function, once, keep).run(commit)
+    return Once(db, function, once, keep).run(commit, partial(run, db, attempts=None))
 
 
 async def run(

@@ -58,7 +58,7 @@ class Replication(ServerRole):
     def __init__(self, node: Pipeline, count_rejected: Callable[[], int]) -> None:
         """count_rejected: returns the number of rejected connections; passed to Problems."""
         super().__init__(node)
-        self.waits: Waits = Waits(self)
+        self.waits: Waits = Waits(self, self.refusal_of_position)
         self.problems: Problems = Problems(
             node, self.room.memory, self._find_problems, count_rejected
         )

@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING
 
 from marram.cluster.replication.acks import Level, Verdict
 from marram.commands.spec import CommandError
@@ -26,18 +25,18 @@ from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
 from marram.server.node.session import AckRequest, Session
 from marram.server.node.work import Work
 from marram.server.replication.ack_levels import too_few
+from marram.server.replication.role import ServerRole
 from marram.server.replication.shard_copy import share_of
 from marram.storage.store import epochs
 from marram.storage.store.history import Mark
-
-if TYPE_CHECKING:
-    from marram.server.replication.replication import Replication
 
 
 class Waits:
     """Implements the waiting for WAIT, WAITAOF, ACKS and WAITPOS."""
 
-    def __init__(self, replication: Replication) -> None:
+    def __init__(self, replication: ServerRole, refusal_of_position: Callable[[], str]) -> None:
+        """refusal_of_position: see Replication."""
+        self._refusal_of_position = refusal_of_position
         self._replication = replication
         self._node = replication.node
         self._work = Work(replication.node.env, replication.node.loop, "marram-positions")
@@ -160,7 +159,7 @@ class Waits:
         bare = position.bare if is_own or share.part is None else None
         if place := bare or share.place_in(position):
             return self._wait_for_batch(place.epoch, place.sequence, timeout_ms)
-        refusal = self._replication.refusal_of_position()
+        refusal = self._refusal_of_position()
         return ErrorReply(refusal) if refusal else 1
 
     def _wait_for_batch(self, epoch: int, sequence: int, timeout_ms: int) -> Answer:

@@ -34,8 +34,7 @@ from typing import Any, ClassVar, Final, TypeVar
 
 from marram.errors import Forked, InvalidArgument
 from marram.foundation.env.api import Env
-from marram.storage.bucket.objects import BucketUnavailable, missing_package
-from marram.storage.bucket.plan import PROBE
+from marram.storage.bucket.objects import PROBE, BucketUnavailable, missing_package
 
 T = TypeVar("T")
 

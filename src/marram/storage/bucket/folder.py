@@ -31,8 +31,8 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.paths import is_on_disk_of
 from marram.storage.bucket.archive import COPIES, Archive, segment_name
 from marram.storage.bucket.bucket import Bucket
-from marram.storage.bucket.objects import DirectoryObjects
-from marram.storage.bucket.plan import HOLDER, PROBE
+from marram.storage.bucket.objects import PROBE, DirectoryObjects
+from marram.storage.bucket.plan import HOLDER
 from marram.storage.bucket.segment import End
 from marram.storage.bucket.upkeep import Upkeep, recorded_retentions
 from marram.storage.bucket.uploader import Replaced, is_behind, upload_once, writer_epoch

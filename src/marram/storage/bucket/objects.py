@@ -28,6 +28,8 @@ from marram.storage.store.disk.reserve import NO_SPACE
 from marram.storage.tools.backup import check_room, make_folder
 
 CLOUDS: Final = ("s3", "gs", "az")
+PROBE: Final = "probe"
+"""A directory with this file is an archive (archive.py)."""
 _LOCK_TRIES: Final = 3000
 _LOCK_PAUSE_S: Final = 0.005
 

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
 HOLDER: Final = "backup"
 """The name under which a store keeps the log for a backup that is not running (History.hold)."""
-PROBE: Final = "probe"
-"""A directory with this file is an archive (archive.py)."""
 
 # A program sends BACKUP with these arguments to the process that uploads a shared store
 # (shared/uploads.py).

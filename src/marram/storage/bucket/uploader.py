@@ -52,8 +52,7 @@ from marram.storage.bucket.copies import (
     upload_files,
     write_contents,
 )
-from marram.storage.bucket.objects import check_apart
-from marram.storage.bucket.plan import PROBE
+from marram.storage.bucket.objects import PROBE, check_apart
 from marram.storage.bucket.segment import TOKEN_BYTES, End, Packer
 from marram.storage.bucket.upkeep import RENEW_MS, Upkeep
 from marram.storage.engines.choice import LSM

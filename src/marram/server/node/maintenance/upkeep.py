@@ -32,7 +32,7 @@ from marram.server.node.maintenance.stalls import Stalls
 from marram.server.node.reports.rates import Rates
 from marram.server.node.state import NodeState
 from marram.server.node.work import Work
-from marram.storage.bucket.plan import PROBE
+from marram.storage.bucket.objects import PROBE
 from marram.storage.engines.contract import Range
 from marram.storage.store.read.counting import Counted, count
 
