@@ -19,7 +19,7 @@ import marram
 from marram.api.client.router import Router
 from marram.foundation.coding.event import without_marks
 from marram.foundation.coding.slots import SLOTS
-from marram.foundation.protocol.replies import OK
+from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.server import process
 from marram.server.listeners import forward
 from marram.server.node import rows
@@ -318,9 +318,8 @@ def test_a_leader_that_lacks_the_command_leaves_the_redirect(
     pair: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader, follower = pair
-    table: rows.Rows = leader.server.node.rows
-    monkeypatch.delitem(table._rows, b"forwarded")
-    monkeypatch.delitem(table.spellings, b"FORWARDED")
+    row = leader.server.node.rows.find(b"forwarded")
+    monkeypatch.setattr(row, "run", lambda _, args: ErrorReply(rows.unknown_command(args)))
     with Web(follower) as web, stub(follower) as kv:
         answer = web.put("older", b"v")
         assert answer.headers["x-marram-primary"] == leader.server.addresses["http"]

@@ -124,8 +124,8 @@ def test_a_paused_program_that_has_the_store_costs_a_bounded_wait(containers):
 
 def test_a_container_that_is_opening_the_store_is_not_taken_for_a_paused_one(containers):
     first, second = containers
-    wait = "lambda *args: print('opening') or sys.stdin.readline()"
-    line = f"db.close(); marram.shared.sharing.Sharing._open_store = {wait}; opened()"
+    wait = "lambda *args, **options: print('opening') or sys.stdin.readline()"
+    line = f"db.close(); marram.shared.sharing.open_db = {wait}; opened()"
     assert first.run(line) == "opening"
     assert second.run("connect.LIMIT_S = connect._LOOK_S = 0.01") == "ok"
     assert second.run("with connect.connecting_within(0.5): opened()").startswith("TimeIsUp")

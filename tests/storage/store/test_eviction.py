@@ -11,6 +11,7 @@ import pytest
 import marram
 from marram.api.embedded.db import DB
 from marram.api.locks.keys import LOCKS
+from marram.api.recipes.once import ONCE
 from marram.errors import Conflict, StoreFull
 from marram.foundation.coding.batch import put_of
 from marram.foundation.coding.queue_keys import QUEUES
@@ -197,7 +198,7 @@ def test_above_a_lowered_limit_a_write_evicts_its_own_size_and_a_bounded_number_
 
 def test_expired_keys_are_evicted_first_and_locks_never() -> None:
     env = MemoryEnv()
-    assert (LOCKS.encode(), QUEUES) == eviction._KEPT
+    assert (LOCKS.encode(), ONCE, QUEUES) == eviction._KEPT
     with open_db(env, max_bytes=10 * (KEY_BYTES + 30), eviction="lru") as db:
         lock = LOCKS.encode() + b"{x}"
         db.put(lock, b"1")
