@@ -67,6 +67,11 @@ class Access:
                 raise Refused(500, "outcome_unknown", message)
             self._write_ids.append(write_id)
 
+    def forget_write(self, request: Request) -> None:
+        """Let a browser repeat a write that has changed nothing."""
+        if (write_id := request.header("x-console-write")) in self._write_ids:
+            self._write_ids.remove(write_id)
+
 
 @lru_cache(maxsize=32)
 def _name_in(host: str) -> str | None:

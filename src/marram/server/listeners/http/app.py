@@ -126,6 +126,9 @@ class _Endpoint:
             internal = Refused(500, "internal", "an internal error; the server's log says more")
             await error_response(internal)(scope, receive, send)
             raise  # uvicorn logs it with its traceback
+        if response.status_code == 421:
+            # Nothing has run, and a browser sends the request again after this status.
+            self.access.forget_write(request)
         key = (route.name, response.status_code)
         self.api.requests[key] = self.api.requests.get(key, 0) + 1
         try:
