@@ -751,6 +751,7 @@ class Story:
     def calm(self) -> None:
         """All is well again, and whatever moves arrives."""
         self.net.heal()
+        self.net.reset_damaged()
         self.net.delay_ms = lambda: 0
         self.wait(lambda: all(shard(self.net, name).moves == Moves() for name in self.leaders()))
         self.net.advance(2000)

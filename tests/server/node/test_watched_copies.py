@@ -14,7 +14,6 @@ from marram.foundation.coding.slots import slot_of
 from marram.foundation.protocol.replies import OK
 from marram.server.shard.vetting import ASK_NS
 from tests.depth import deep
-from tests.server.node.harness import PENDING
 from tests.server.node.lives import vanish
 from tests.server.node.replicas import Net
 from tests.server.node.test_shards import Story, is_held, net, shard
@@ -94,7 +93,7 @@ class Deletions(Story):
         """Once all moves have ended and all deadlines have passed, the copy has the same values."""
         self.calm()
         # A shard that has just restarted holds commands back while it asks the others.
-        if any(self.net.worlds[name].client()("DBSIZE") is PENDING for name in self.names):
+        if any(is_held(self.net, name) for name in self.names):
             self.net.advance(ASK_NS // 10**6)
         for _ in range(10):  # a read ends at the first request that fails
             self.copier.read()
