@@ -71,6 +71,14 @@ def test_tags_become_index_keys_or_are_reported_as_left_out(cli, tmp_path):
         assert db.ttl(b"tags/7/p/b") > 0
 
 
+def test_a_prefix_may_have_the_form_that_scan_prints(cli, tmp_path):
+    cache = diskcache(tmp_path / "cache", [("a", 1, None, 1, None, "v")])
+    with closing(sqlite3.connect(cache / "cache.db")) as database, database:
+        database.execute("UPDATE Cache SET tag = 'red'")
+    cli("migrate", cache, "--dir", tmp_path / "d", "--tags", r'"t\x00"', "--prefix", '"p q/"')
+    assert contents(tmp_path / "d") == {b"p q/a": b"v", b"t\0red/p q/a": b"p q/a"}
+
+
 def test_an_entry_whose_file_is_missing_is_reported(cli, tmp_path):
     rows = [("small", 1, None, 1, None, "v"), ("large", 1, None, 2, "lost.val", None)]
     done = cli("migrate", diskcache(tmp_path / "cache", rows), "--dir", tmp_path / "d")

@@ -42,6 +42,7 @@ from marram.cli.options import (
     print_json,
 )
 from marram.cli.progress import Callback
+from marram.cli.shell.parse import unquote
 from marram.cli.sink import Batches, Sink, sink_for
 from marram.cli.transfer import Rows, all_rows
 from marram.errors import Error
@@ -142,8 +143,8 @@ def migrate(
     if tags is not None and (kind != "diskcache" or not tags):
         raise click.UsageError("--tags is for diskcache, and needs a prefix such as 'tags/'")
     values = None if codec is None else value_codec(codec)
-    index = None if tags is None else os.fsencode(tags)
-    plan = _Plan(location.keyspace, os.fsencode(prefix), values, allow_pickle, index)
+    index = None if tags is None else unquote(tags)
+    plan = _Plan(location.keyspace, unquote(prefix), values, allow_pickle, index)
     tally = _Tally()
     with ExitStack() as stack:
         if own is None:
