@@ -54,10 +54,15 @@ PARTS = (
 )
 
 HEADLINES = (
-    Headline("`db.get()`", embedded.PART, "get"),
+    Headline("`db.get()`, 1 thread", embedded.PART, "get"),
     Headline("`db.put()`, unsynced, 4 processes", processes.PART, "unsynced-4-writes"),
     Headline("synced `SET`, 50 clients", server.PART, "set-50"),
-    Headline("median of 90 commands' workloads, by processor time", commands.PART, "all workloads"),
+    Headline(
+        "median of 90 commands' workloads by processor time, 50 clients or 8 with pipelines",
+        commands.PART,
+        "all workloads",
+    ),
     Headline("synced put over gRPC, 50 clients", protocols.PART, "grpc-put"),
-    Headline("`SET` on three nodes, against etcd's gRPC", cluster.PART, "writes-50"),
+    Headline("`SET` on three nodes against etcd's gRPC, 1 client", cluster.PART, "writes-1"),
+    Headline("`SET` on three nodes against etcd's gRPC, 50 clients", cluster.PART, "writes-50"),
 )

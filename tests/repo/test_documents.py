@@ -26,6 +26,7 @@ from tools.pages import command_line, configuration, python_api
 ROOT = pathlib.Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 RESP = DOCS / "protocols" / "resp.md"
+LABEL_TABLE = DOCS / "tested.md"
 GENERATED = {  # whole pages in docs/, and what each is made from
     "api.md": "the docstrings",
     "command-line.md": "the commands' help",
@@ -59,7 +60,8 @@ ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "upgrades.md",
     "web.md",
 )
-LABEL = re.compile(r"# .+\n\nStatus: \[(\w+)\]\((?:\.\./)+README\.md#status\)\.")
+LABELS = "fault-tested|beta|experimental"
+STATUS = re.compile(r"# .+\n\nStatus: see the \[labels\]\([\w./]*tested\.md#labels\)\.\n\n")
 WHOLE_PAGE = re.compile(r"\]\(([^)#]+)\)")
 LISTED = re.compile(r"^\* \[[^]]+\]\(([^)#]+)\)", re.MULTILINE)
 PAGE_WORDS_MAX = 2000  # without examples
@@ -244,35 +246,30 @@ def test_each_page_is_in_exactly_one_index() -> None:
     assert sorted(listed) == sorted(pages)
 
 
-def labelled_pages() -> list[tuple[str, str]]:
-    """A link to a whole page gives it the row's status; a link to a section does not."""
-    table = (DOCS / "tested.md").read_text()
-    rows = re.findall(r"^\| (stable|beta|experimental) \|([^|]+)", table, re.MULTILINE)
-    return [
-        (posixpath.normpath(f"docs/{page}"), status)
-        for status, parts in rows
-        for page in WHOLE_PAGE.findall(parts)
-    ]
+def labelled_pages() -> list[str]:
+    """A link to a whole page gives it the row's label; a link to a section does not."""
+    rows = re.findall(rf"^\| (?:{LABELS}) \|([^|]+)", LABEL_TABLE.read_text(), re.MULTILINE)
+    return [posixpath.normpath(f"docs/{page}") for row in rows for page in WHOLE_PAGE.findall(row)]
 
 
-def test_the_readme_gives_each_feature_the_status_of_its_pages() -> None:
-    readme = (ROOT / "README.md").read_text()
-    rows = re.findall(r"^\|([^|]+)\| (stable|beta|experimental)\b", readme, re.MULTILINE)
-    shown = {(page, status) for parts, status in rows for page in WHOLE_PAGE.findall(parts)}
-    assert len(shown) > 10
-    assert shown - set(labelled_pages()) == set()
-
-
-def test_each_page_has_the_status_that_the_table_of_labels_gives_it() -> None:
-    labels = {
-        page.relative_to(ROOT).as_posix(): label[1]
+def test_each_part_has_one_label_and_its_page_links_to_the_table() -> None:
+    linking = [
+        page.relative_to(ROOT).as_posix()
         for folder in ("docs", "deploy")
         for page in (ROOT / folder).rglob("*.md")
-        if (label := LABEL.match(page.read_text()))
-    }
-    assert sorted(labels.items()) == sorted(labelled_pages())
-    unlabelled = {page.removeprefix("docs/") for page in manual() if page not in labels}
-    assert unlabelled == set(ABOUT_ALL_PARTS), "put a label below the title, as in docs/locks.md"
+        if STATUS.match(page.read_text())
+    ]
+    assert sorted(linking) == sorted(labelled_pages())
+    unlabelled = {page.removeprefix("docs/") for page in manual() if page not in linking}
+    assert unlabelled == set(ABOUT_ALL_PARTS), "link to the labels, as docs/locks.md does"
+
+
+def test_only_the_table_of_labels_gives_a_part_its_label() -> None:
+    readme = ROOT / "README.md"
+    assert "(docs/tested.md#labels)" in readme.read_text()
+    pages = {readme, *DOCS.rglob("*.md"), *(ROOT / "deploy").rglob("*.md")} - {LABEL_TABLE}
+    given = re.compile(rf"(?:\bis|\bare|\||Status:)\s+\[?(?:{LABELS})\b")
+    assert sorted(page.name for page in pages if given.search(page.read_text())) == []
 
 
 def test_a_page_of_the_manual_is_short_enough_to_read_at_once() -> None:

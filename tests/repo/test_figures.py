@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from benchmarks.kit import report, results
 from benchmarks.parts import HEADLINES, PARTS
 from tests.repo.test_documents import check_file
@@ -12,3 +14,8 @@ def test_the_documents_have_the_figures_that_are_kept() -> None:
     assert kept.keys() <= {part.name for part in PARTS}
     for document, text in report.documents(PARTS, HEADLINES, kept).items():
         check_file(document, text)
+
+
+def test_each_figure_in_the_readme_names_its_number_of_clients() -> None:
+    clients = re.compile(r"\b\d+ (client|thread|process)")
+    assert [each.title for each in HEADLINES if not clients.search(each.title)] == []
