@@ -24,7 +24,7 @@ from marram.cluster.sharding.placement import plan
 from marram.cluster.sharding.slot_map import ShardInfo, SlotMap, decode
 from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots
 from marram.foundation.protocol.resp import encode
-from marram.server.shard.shard_connections import ShardConnections
+from marram.server.sharding.shard_connections import ShardConnections
 
 COUNTS = (2, 4, 10, 33, 100)
 SERVERS = 3  # of a group

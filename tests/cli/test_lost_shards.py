@@ -20,8 +20,8 @@ from marram.foundation.coding.slots import slot_of
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import OK
 from marram.server.node.features.definitions import Versioning
-from marram.server.shard import slot_migration
-from marram.server.shard.exchange import Exchange
+from marram.server.sharding import slot_migration
+from marram.server.sharding.exchange import Exchange
 from marram.storage.tools.backup import backup
 from tests.api.client.spread import (
     address_of,
@@ -542,7 +542,9 @@ def test_status_reports_the_end_of_a_shard_before_it_knows_of_it(
         else:
             cli.ok("cluster", "recover", "--dir", copy, "--yes")
             await_rest(first, stack.enter_context(group(copy.parent, first)))
-        monkeypatch.setattr("marram.server.shard.shard_leader.ShardLeader._gossip", lambda *_: None)
+        monkeypatch.setattr(
+            "marram.server.sharding.shard_leader.ShardLeader._gossip", lambda *_: None
+        )
         with group(tmp_path / "b", first) as old:
             await_groups(old, 2)
             done = cli("cluster", "status", "--connect", address_of(old))

@@ -12,8 +12,8 @@ import pytest
 import marram
 from marram.cli.cluster.local_cluster import LocalCluster
 from marram.cli.cluster.status import status_of
-from marram.server.shard.shard_leader import ShardLeader
-from marram.server.shard.slot_migration import SlotImporter
+from marram.server.sharding.shard_leader import ShardLeader
+from marram.server.sharding.slot_migration import SlotImporter
 from tests.api.client.spread import address_of, await_groups, await_rest, group
 from tests.cli.running import Cli
 from tests.cli.test_lost_shards import id_of

@@ -131,7 +131,7 @@ BUGS = {
     ),
     "a node without a leader holds commands for ever": _bug(
         "finds_no_leader",
-        "server/shard/membership.py",
+        "server/raft/membership.py",
         "elif self.is_seeking and not",
         "elif self.is_seeking and self.leader and not",
     ),

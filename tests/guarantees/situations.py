@@ -16,7 +16,7 @@ from marram.foundation.coding.slots import slot_of
 from marram.foundation.env import posix_env
 from marram.foundation.options import Options
 from marram.foundation.protocol.replies import OK
-from marram.server.shard.slot_migration import OrphanSweeper
+from marram.server.sharding.slot_migration import OrphanSweeper
 from marram.storage.store.opening import open_store
 from tests.api.client.faces import url_of
 from tests.e2e.cluster import until

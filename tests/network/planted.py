@@ -39,7 +39,7 @@ BUGS = {
     "stalled leader stays": Bug(
         "gives_way",
         "a leader that cannot commit goes on leading",
-        "server/shard/membership.py",
+        "server/raft/membership.py",
         "self._step(self.election.give_way(now_ns), why)",
         "pass",
     ),

@@ -99,7 +99,8 @@ print(*sys.modules)
         "marram.grpc",
         "marram.server.listeners.http",
         "marram.storage.engines.lsm",
-        "marram.server.shard",
+        "marram.server.raft",
+        "marram.server.sharding",
         "marram.server.replication.admission",
         "marram.server.replication.replica_connection",
         "marram.server.replication.upstream_connection",
@@ -107,11 +108,11 @@ print(*sys.modules)
     assert not [name for name in loaded if name.startswith(unwanted)]
     # WAIT and the commit bound need these on every server.
     assert {name for name in loaded if name.startswith("marram.cluster.")} == {
+        "marram.cluster.quorum",
         "marram.cluster.replication",
         "marram.cluster.replication.acks",
         "marram.cluster.replication.keeping_up",
         "marram.cluster.replication.lag",
-        "marram.cluster.replication.quorum",
     }
 
 

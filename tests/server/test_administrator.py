@@ -21,7 +21,7 @@ import pytest
 
 from marram.foundation.env.layout import write_new
 from marram.foundation.protocol.replies import OK, ErrorReply
-from marram.server.shard.recover import recover
+from marram.server.raft.recover import recover
 from marram.storage.tools.backup import backup
 from marram.storage.tools.restore import restore
 from tests.cli.running import Cli

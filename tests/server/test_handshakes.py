@@ -18,14 +18,14 @@ from typing import Any, Final
 
 import pytest
 
-from marram.cluster.replication.encoding import (
+from marram.cluster.encoding import (
     Decoder,
     decode_hello,
     encode,
     encode_hello,
     encode_message,
 )
-from marram.cluster.replication.member_messages import (
+from marram.cluster.raft.member_messages import (
     Introduction,
     Reception,
     Request,

@@ -22,8 +22,8 @@ from marram.server.config import OFF
 from marram.server.listeners.http.shards import _relay
 from marram.server.listeners.refused import Refused
 from marram.server.node.features.definitions import Versioning
-from marram.server.shard.descriptions import GroupMember, ShardMembers
-from marram.server.shard.exchange import Exchange
+from marram.server.raft.descriptions import GroupMember, ShardMembers
+from marram.server.sharding.exchange import Exchange
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S, Client, Running, serving
 from tests.server.test_tls import Office

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import marram
+from marram.cluster.encoding import encode_hello
 from marram.cluster.replication.credentials import Handshake
-from marram.cluster.replication.encoding import encode_hello
 from marram.errors import ServerError
 from marram.foundation.protocol.frames import Op, encode_request
 from marram.foundation.protocol.replies import OK

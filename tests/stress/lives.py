@@ -16,7 +16,7 @@ from typing import Any
 from marram.cli.app import run as run_command
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, Slots, slot_of, union
 from marram.foundation.env import posix_env
-from marram.server.shard.recover import recover
+from marram.server.raft.recover import recover
 from tests.stress.copies import check_command
 from tests.stress.processes import until
 from tests.stress.servers import Server, Shards

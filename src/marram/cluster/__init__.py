@@ -5,6 +5,6 @@
 
 A machine's methods take an event and the time, and return effects such as "send this message" or
 "make this vote durable". The code that carries the effects out is the machine's *shell*: in a
-server that is marram.server.replication and marram.server.shard, in tests a simulation.
+server that is marram.server.replication and marram.server.raft, in tests a simulation.
 docs/internals/raft.md shows the loop.
 """

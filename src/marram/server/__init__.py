@@ -12,7 +12,8 @@ Each of these imports only from those below it:
     config.py          ServerConfig: all options, from flags, the environment and a file
     control/           the commands that act on the server, and the table of all commands
     assembly.py        Node: puts a node together, from the parts in node/ and its replication
-    shard/             the node's part in elections and sharding
+    sharding/          the slots of this node's shard, and its dealings with other shards
+    raft/              the node as a member of a shard that elects its leader
     replication/       a primary and its replicas
     node/              sessions, and the pipeline that every request goes through
     sockets/           what listeners and links need of a socket

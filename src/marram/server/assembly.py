@@ -4,7 +4,7 @@ This module creates the parts and connects them. It does the periodic work in ti
 the parts of changed settings. Sessions and their commands are the job of its base classes, which
 node/state.py lists.
 
-Not here: the work of the parts (node/, replication/, shard/), and sockets or the event loop, which
+Not here: the work of the parts (node/, replication/, raft/), and sockets or the event loop, which
 the server provides (app.py).
 Threading: the node's thread, which is the only one that writes to the store. Background work
 returns to it through Loop.call_soon_threadsafe().
@@ -50,7 +50,7 @@ from marram.server.replication.replication import Replication
 from marram.storage.store.store import Store
 
 if TYPE_CHECKING:
-    from marram.server.shard.member_replication import MemberReplication
+    from marram.server.raft.member_replication import MemberReplication
 
 _TIMED_BELOW_US: Final = 1000
 """Constant-time commands are all timed only if the slow log's threshold is below this."""
@@ -83,7 +83,7 @@ class Node(Pipeline):
         replication.hooks     connects to the primary, to replicas and to the other nodes
         replication.address   the addresses that this node announces to them
 
-    Replication sets `feeds.on_change`. In a cluster, the code in server/shard/ sets `is_member`,
+    Replication sets `feeds.on_change`. In a cluster, the code in server/raft/ sets `is_member`,
     and:
 
         channels.tell_others, shard_channels.tell_others   forward messages to the other nodes
@@ -184,7 +184,7 @@ class Node(Pipeline):
         if not cluster and ballot is None:
             return None
         # Imported here, so that other servers start without elections and shards.
-        from marram.server.shard.member_replication import MemberReplication
+        from marram.server.raft.member_replication import MemberReplication
 
         return MemberReplication(self, self._count_rejected, ballot, cluster, other_shard)
 

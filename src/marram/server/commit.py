@@ -173,7 +173,7 @@ class Committer:
 
     def __init__(self, store: Store, env: Env, loop: asyncio.AbstractEventLoop) -> None:
         self.audience: Audience = _NoAudience()
-        # ReadIndex. On a shard's leader, shard/membership.py keeps these three up to date.
+        # ReadIndex. On a shard's leader, raft/membership.py keeps these three up to date.
         # A read has to wait for `next_heartbeat`.
         self.next_heartbeat: int = 0
         # `confirmed` is the newest heartbeat that a majority has answered.

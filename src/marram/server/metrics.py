@@ -42,7 +42,7 @@ from marram.version import __version__
 
 if TYPE_CHECKING:
     from marram.server.listeners.forward import Forwarder
-    from marram.server.shard.member_replication import MemberReplication
+    from marram.server.raft.member_replication import MemberReplication
 
 # The last bucket ends at 2^24 us, which is 17 s.
 _LONGEST: Final = 25

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from marram.cluster.replication.encoding import Decoder, decode_hello, encode, encode_hello
+from marram.cluster.encoding import Decoder, decode_hello, encode, encode_hello
 from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Hello
 
 MS = 1_000_000

@@ -77,14 +77,14 @@ BUGS = {
     "stale read": Bug(
         "cluster",
         "the leader answers reads without a heartbeat",
-        "server/shard/membership.py",
+        "server/raft/membership.py",
         "election.last_heartbeat + 1 if needs_others else 0",
         "0",
     ),
     "lease by the wall clock": Bug(
         "cluster --lease",
         "the election and its read lease use the wall clock",
-        "server/shard/member.py",
+        "server/raft/member.py",
         "self._now = env.monotonic_ns",
         "self._now = lambda: env.wall_ms() * _MS_NS\n"
         "        self.tick = lambda _: type(self).tick(self, self._now())",
@@ -92,14 +92,14 @@ BUGS = {
     "vote counted twice": Bug(
         "cluster",
         "a candidate counts its own vote twice",
-        "cluster/replication/election.py",
+        "cluster/raft/election.py",
         "self._granted[self._me] = 1",
         "self._granted = dict.fromkeys([self._me, *self._voters[:1]], 1)",
     ),
     "vote for an old log": Bug(
         "cluster",
         "a node votes for a candidate whose log is older",
-        "cluster/replication/election.py",
+        "cluster/raft/election.py",
         "= request.tip >= tip",
         "= tip",
     ),
@@ -114,7 +114,7 @@ BUGS = {
     "slot with two owners": Bug(
         "shards",
         "a shard goes on serving slots that it has given away",
-        "server/shard/own_slots.py",
+        "server/sharding/own_slots.py",
         "self.own, self.served = own, None if own == ALL_SLOTS else own.flags",
         'self.had = getattr(self, "had", own) | own\n'
         "            self.own, self.served = own, self.had.flags",
@@ -122,7 +122,7 @@ BUGS = {
     "move drops changes": Bug(
         "shards",
         "a shard takes slots before their last changes have arrived",
-        "server/shard/slot_migration.py",
+        "server/sharding/slot_migration.py",
         "        else:\n            self._fetch(arrival)\n\n    def _take",
         "        else:\n            self._take(arrival, *self._given)\n\n    def _take",
     ),

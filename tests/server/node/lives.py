@@ -17,7 +17,7 @@ from typing import Any
 from marram.errors import InvalidArgument
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots, slot_of, union
 from marram.foundation.protocol.replies import OK, ErrorReply
-from marram.server.shard.recover import recover
+from marram.server.raft.recover import recover
 from tests.server.node.harness import PENDING, World
 from tests.server.node.replicas import Net
 from tests.simulated.disk import MemoryEnv

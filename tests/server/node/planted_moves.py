@@ -1,4 +1,4 @@
-"""Mistakes against each rule under "Why nothing is lost" in server/shard/slot_migration.py.
+"""Mistakes against each rule under "Why nothing is lost" in server/sharding/slot_migration.py.
 
 python -m tests.server.node.planted_moves            # all, one after the other
 python -m tests.server.node.planted_moves NAME ...   # only these
@@ -13,9 +13,9 @@ from pathlib import Path
 from tests.lab.prove.planted import Bug
 from tests.server.node.simulation.planted import hunt
 
-_IMPORT = "server/shard/slot_migration.py"
-_LEADER = "server/shard/shard_leader.py"
-_SHARD = "server/shard/shard.py"
+_IMPORT = "server/sharding/slot_migration.py"
+_LEADER = "server/sharding/shard_leader.py"
+_SHARD = "server/sharding/shard.py"
 _FEED = "storage/store/read/feed.py"
 
 

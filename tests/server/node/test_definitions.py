@@ -14,7 +14,7 @@ from marram.foundation.env.layout import write_new
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.server.node.features.definitions import Versioning
 from marram.server.node.settings import Settings
-from marram.server.shard.exchange import Exchange
+from marram.server.sharding.exchange import Exchange
 from tests.depth import SEED, deep
 from tests.server.node.harness import PENDING, Client, World
 from tests.server.node.lives import vanish

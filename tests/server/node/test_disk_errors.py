@@ -15,7 +15,7 @@ import pytest
 
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.server.replication.record import read_record
-from marram.server.shard.shard import Shard
+from marram.server.sharding.shard import Shard
 from tests.depth import some
 from tests.server.node import harness
 from tests.server.node.harness import World

@@ -10,18 +10,18 @@ from typing import Any
 
 import pytest
 
+from marram.cluster.encoding import encode_message
+from marram.cluster.raft.election import Follow, StepDown
+from marram.cluster.raft.member_messages import Reception
 from marram.cluster.replication.credentials import NO_PROOF
-from marram.cluster.replication.election import Follow, StepDown
-from marram.cluster.replication.encoding import encode_message
-from marram.cluster.replication.member_messages import Reception
 from marram.errors import Corruption, InvalidArgument
 from marram.foundation.protocol.frames import encode_ok
 from marram.foundation.protocol.replies import OK
+from marram.server.raft.peers import Peer
+from marram.server.raft.problems import find_problems
+from marram.server.raft.recover import recover
 from marram.server.replication.record import write_ballot
-from marram.server.shard.broadcast import UNSENT_MAX
-from marram.server.shard.peers import Peer
-from marram.server.shard.problems import find_problems
-from marram.server.shard.recover import recover
+from marram.server.sharding.broadcast import UNSENT_MAX
 from tests.depth import deep
 from tests.server.node.harness import PENDING, Client
 from tests.server.node.replicas import Net, Wire
@@ -137,7 +137,7 @@ def test_a_member_without_room_for_the_epoch_redirects_and_follows_once_it_has_r
         write_ballot(env, *arguments)
 
     with monkeypatch.context() as patch:
-        patch.setattr("marram.server.shard.membership.write_ballot", write_unless_full)
+        patch.setattr("marram.server.raft.membership.write_ballot", write_unless_full)
         full.client()("CLUSTER", "HANDOVER", heir.node_id.hex())
         net.advance(5000)
         assert leader(net) == "b"

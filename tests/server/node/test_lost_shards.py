@@ -12,11 +12,11 @@ from marram.cluster.sharding.slot_map import SlotMap
 from marram.errors import InvalidArgument, LogGone
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, Slots, slot_of
 from marram.foundation.protocol.replies import OK
-from marram.server.shard.catch_up import CatchUp
-from marram.server.shard.own_slots import OwnSlots
-from marram.server.shard.recover import recover
-from marram.server.shard.slot_migration import SlotImporter
-from marram.server.shard.vetting import Vetting
+from marram.server.raft.recover import recover
+from marram.server.sharding.catch_up import CatchUp
+from marram.server.sharding.own_slots import OwnSlots
+from marram.server.sharding.slot_migration import SlotImporter
+from marram.server.sharding.vetting import Vetting
 from tests.depth import SEED, deep
 from tests.server.node.harness import PENDING, Client
 from tests.server.node.lives import EVENTS, RETURNS, check_lives, reasons_of, status_of, vanish

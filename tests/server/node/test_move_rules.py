@@ -13,10 +13,10 @@ import pytest
 
 from marram.foundation.coding.slots import ALL_SLOTS
 from marram.foundation.protocol.replies import OK
-from marram.server.shard import slot_migration
-from marram.server.shard.shard import KEYSPACES_IN_USE
-from marram.server.shard.slot_migration import SlotImporter
-from marram.server.shard.vetting import Vetting
+from marram.server.sharding import slot_migration
+from marram.server.sharding.shard import KEYSPACES_IN_USE
+from marram.server.sharding.slot_migration import SlotImporter
+from marram.server.sharding.vetting import Vetting
 from tests.lab.prove.planted import planted
 from tests.server.node.harness import Client
 from tests.server.node.planted_moves import BUGS

@@ -13,7 +13,7 @@ from marram.foundation.coding.slots import ALL_SLOTS, slot_of
 from marram.foundation.protocol.replies import ErrorReply
 from marram.foundation.protocol.resp import encode
 from marram.server.node.maintenance.stalls import ImportPace
-from marram.server.shard import slot_migration
+from marram.server.sharding import slot_migration
 from tests.server.node.harness import PENDING, Client
 from tests.server.node.lives import status_of, vanish
 from tests.server.node.replicas import Net

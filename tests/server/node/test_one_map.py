@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from marram.cluster.replication.election import Role, TimeoutNow
+from marram.cluster.raft.election import Role, TimeoutNow
 from marram.errors import Behind
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.native.freeing import BACKLOG

@@ -9,7 +9,7 @@ import pytest
 from marram.errors import LogGone
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.protocol.replies import OK
-from marram.server.shard.recover import recover
+from marram.server.raft.recover import recover
 from tests.server.node.lives import vanish
 from tests.server.node.replicas import Net
 from tests.server.node.test_lost_shards import VOTE_MS, backup_of, bring_back, give_up

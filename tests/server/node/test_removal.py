@@ -11,7 +11,7 @@ import pytest
 from marram.errors import InvalidArgument
 from marram.foundation.env.layout import MEMBER, NEW_MEMBER, put_in_place, write_new
 from marram.foundation.protocol.replies import OK
-from marram.server.shard.recover import recover
+from marram.server.raft.recover import recover
 from marram.storage.tools.backup import backup
 from tests.server.node.replicas import Net
 from tests.simulated.disk import MemoryEnv

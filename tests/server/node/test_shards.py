@@ -18,9 +18,9 @@ from marram.foundation.coding.batch import OWN_KEYSPACE, Batch, put
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots, slot_of
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, ErrorReply
-from marram.server.shard.broadcast import UNSENT_MAX
-from marram.server.shard.shard_leader import ShardLeader
-from marram.server.shard.slot_migration import SlotImporter
+from marram.server.sharding.broadcast import UNSENT_MAX
+from marram.server.sharding.shard_leader import ShardLeader
+from marram.server.sharding.slot_migration import SlotImporter
 from marram.storage.store.store import ARRIVES_KEY
 from tests.depth import SEED, deep
 from tests.server.node import harness

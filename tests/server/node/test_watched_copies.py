@@ -12,7 +12,7 @@ import pytest
 from marram.foundation.coding.entry import entry_of, flat
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.protocol.replies import OK
-from marram.server.shard.vetting import ASK_NS
+from marram.server.sharding.vetting import ASK_NS
 from tests.depth import deep
 from tests.server.node.lives import vanish
 from tests.server.node.replicas import Net

@@ -12,10 +12,10 @@ import pytest
 from marram.cluster.sharding.moves import Arrival
 from marram.foundation.coding.slots import ALL_SLOTS, Slots, slot_of
 from marram.foundation.protocol.replies import OK, Reply
-from marram.server.shard.routing import CROSSSLOT, ONE_KEYSPACE
-from marram.server.shard.shard import KEYSPACES_IN_USE
-from marram.server.shard.shard_leader import ShardLeader
-from marram.server.shard.slot_migration import SlotImporter
+from marram.server.raft.routing import CROSSSLOT, ONE_KEYSPACE
+from marram.server.sharding.shard import KEYSPACES_IN_USE
+from marram.server.sharding.shard_leader import ShardLeader
+from marram.server.sharding.slot_migration import SlotImporter
 from tests.depth import SEED, deep
 from tests.server.node.harness import PENDING, Client
 from tests.server.node.replicas import Net

@@ -6,7 +6,7 @@ A node that listens but cannot be queried, as with a wrong password, counts as r
 
 A shard's heir is the shard that has replaced it.
 
-Not here: what the commands then do (server/shard/recover.py, shard_leader.py); their output
+Not here: what the commands then do (server/raft/recover.py, sharding/shard_leader.py); their output
 (command.py).
 Threading: the main thread.
 """
@@ -24,7 +24,7 @@ from marram.foundation.env.host_port import join_address, split_address
 from marram.server.replication.address import WILDCARDS, read_addresses
 
 if TYPE_CHECKING:
-    from marram.server.shard.recover import Survivor
+    from marram.server.raft.recover import Survivor
 
 _CONNECT_S: Final = 3.0
 

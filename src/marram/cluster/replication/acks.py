@@ -37,7 +37,7 @@ from collections.abc import Collection, Mapping
 from enum import IntEnum
 from typing import NamedTuple
 
-from marram.cluster.replication.quorum import EVERYTHING, reached
+from marram.cluster.quorum import EVERYTHING, reached
 
 
 class Level(IntEnum):

@@ -5,7 +5,7 @@ order. An effect that reads or writes files may run later, on another thread. It
 the methods of the machine that take the outcome: "then found()". A machine asks for only one read
 of its files at a time.
 
-Not here: when each effect is asked for (primary.py, replica.py); the effects of election.py.
+Not here: when each effect is asked for (primary.py, replica.py); the effects of raft/election.py.
 Threading: frozen values.
 """
 

@@ -5,5 +5,5 @@
     progress.py   whether an import keeps starting over, or falls behind its source
     placement.py  which slots should move when shards are added, removed or reweighted
 
-All of it is values and pure functions; marram.server.shard moves the keys.
+All of it is values and pure functions; marram.server.sharding moves the keys.
 """

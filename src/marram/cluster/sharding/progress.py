@@ -3,7 +3,7 @@
 Rule no-endless-move-unseen: an import that is restarted again and again, or that the source's
 writers outrun, is reported with its cause and the way out. The import goes on meanwhile.
 
-Not here: the import itself, and a step of it that fails (server/shard/slot_migration.py).
+Not here: the import itself, and a step of it that fails (server/sharding/slot_migration.py).
 Threading: frozen values, pure functions.
 """
 

@@ -90,7 +90,7 @@ Result = World | Broken | None
 
 
 def reached(values: tuple[int, ...], sets: tuple[tuple[int, ...], ...]) -> int:
-    """Return the highest value that a majority of each set has, as replication/quorum.py does."""
+    """Return the highest value that a majority of each set has, as cluster/quorum.py does."""
     return min([sorted([values[i] for i in s], reverse=True)[len(s) // 2] for s in sets])
 
 

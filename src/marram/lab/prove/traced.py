@@ -17,8 +17,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from marram.cli.main import main
-from marram.cluster.replication import effects
-from marram.cluster.replication.election import (
+from marram.cluster.raft.election import (
     Effect,
     Follow,
     HeartbeatReply,
@@ -29,10 +28,11 @@ from marram.cluster.replication.election import (
     StepDown,
     VoteReply,
 )
+from marram.cluster.replication import effects
 from marram.cluster.replication.messages import Ack, Ready
+from marram.server.raft.member_replication import MemberReplication
+from marram.server.raft.membership import Membership
 from marram.server.replication.upstream_connection import UpstreamConnection
-from marram.server.shard.member_replication import MemberReplication
-from marram.server.shard.membership import Membership
 
 
 class _Tracer:

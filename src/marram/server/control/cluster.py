@@ -5,7 +5,7 @@ and follow the leader. A server that is not in a cluster refuses them, as a stan
 In the cluster mode `disabled`, a node also refuses the commands by which clients detect Redis
 Cluster.
 
-Not here: the state that they report and change (server/shard/membership.py).
+Not here: the state that they report and change (server/raft/membership.py).
 Threading: control handlers, which run on the node's thread.
 """
 
@@ -27,12 +27,12 @@ from marram.server.control.context import Context
 from marram.server.node.deferred import Answer
 from marram.server.node.key_slots import OWN_CLIENT
 
-# These imports are for types only, so that a server outside a cluster does not load shard/.
+# These imports are for types only, so that a server outside a cluster does not load raft/.
 if TYPE_CHECKING:
-    from marram.server.shard.descriptions import GroupMember, ShardMembers
-    from marram.server.shard.figures import Figures
-    from marram.server.shard.member_replication import MemberReplication
-    from marram.server.shard.membership import Membership
+    from marram.server.raft.descriptions import GroupMember, ShardMembers
+    from marram.server.raft.figures import Figures
+    from marram.server.raft.member_replication import MemberReplication
+    from marram.server.raft.membership import Membership
 
 _SLICE: Final = knob("commands.cluster.slice", 1000)
 _DISABLED: Final = "ERR This instance has cluster support disabled"

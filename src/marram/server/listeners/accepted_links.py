@@ -16,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from marram.cluster.replication.encoding import decode_hello
+from marram.cluster.encoding import decode_hello
 from marram.cluster.replication.primary import Phase
 from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
@@ -24,10 +24,10 @@ from marram.foundation.env.host_port import split_address
 from marram.foundation.protocol.frames import FrameRequest, Op, encode_error
 from marram.server.assembly import Node
 from marram.server.listeners.links import EventLoopHooks, Link, MemberLink
+from marram.server.raft.outsider import NOT_A_NODE, Outsider
+from marram.server.raft.peers import Peer
 from marram.server.replication.admission import accept
 from marram.server.replication.replica_connection import ReplicaConnection
-from marram.server.shard.outsider import NOT_A_NODE, Outsider
-from marram.server.shard.peers import Peer
 from marram.server.sockets.paced import Paced
 
 _UNPROVEN: Final = (Phase.CHALLENGED, Phase.REFUSING, Phase.CLOSED)

@@ -48,11 +48,11 @@ from marram.server.node.features.users import may_be_namesake, no_permission
 from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.session import AckRequest, Session
 from marram.server.node.units.transactions import exec_abort
-from marram.server.shard.routing import redirect
+from marram.server.raft.routing import redirect
 
 if TYPE_CHECKING:
     from marram.server.listeners.forward import Forwarder, Forwarding
-    from marram.server.shard.shard import Shard
+    from marram.server.sharding.shard import Shard
 
 T = TypeVar("T")
 

@@ -49,7 +49,7 @@ from marram.server.control.snapshots import NO_SNAPSHOT
 from marram.server.listeners.operations import Rows, Span
 from marram.server.listeners.refused import Refused, refused_by
 from marram.server.node.session import AckRequest
-from marram.server.shard.member_replication import MemberReplication
+from marram.server.raft.member_replication import MemberReplication
 from marram.server.sockets.budget import forwarded_max
 from marram.server.tls import Tls
 

@@ -5,9 +5,9 @@ Six independent conditions hold a command back:
     pause         CLIENT PAUSE, until its timeout or CLIENT UNPAUSE
     write stall   while the storage engine can't keep up (stalls.py)
     write lock    while another session holds it (SNAPSHOT LOCK); after a timeout the write fails
-    no leader     while this node's shard has none, or hands over (server/shard/member.py)
+    no leader     while this node's shard has none, or hands over (server/raft/member.py)
     loading       while a full copy or a rollback replaces the map (rule one-map)
-    slot move     while the command's keys are moving to another shard (server/shard/own_slots.py)
+    slot move     while the command's keys are moving to another shard (sharding/own_slots.py)
 
 Held commands run in their order of arrival once no condition applies to them. A session has one at
 most: its reply is a Deferred, so the listener runs nothing else of that session in the meantime.

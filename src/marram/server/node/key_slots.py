@@ -1,6 +1,6 @@
 """The keys of a command, and their hash slots.
 
-Not here: which node serves a slot (server/shard/routing.py).
+Not here: which node serves a slot (server/raft/routing.py).
 Threading: pure functions.
 """
 

@@ -9,8 +9,8 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
+from marram.cluster.encoding import decode_hello, refusal_line
 from marram.cluster.replication.credentials import Secret
-from marram.cluster.replication.encoding import decode_hello, refusal_line
 from marram.cluster.replication.messages import Code, Refusal
 from marram.cluster.replication.primary import FeedOptions, Host, ReplicaFeed
 from marram.commands.spec import CommandError

@@ -15,7 +15,7 @@ operator deletes that file:
 
     {"shard": "<id>", "member": "<id>", "contact": "host:port", "has_served": false}
 
-Not here: the connections (shard/outsider.py, shard/mesh.py); the wait, which the server does before
+Not here: the connections (raft/outsider.py, raft/mesh.py); the wait, which the server does before
 it opens the node's role (server/app.py).
 Threading: the thread that owns the node.
 """

@@ -4,7 +4,7 @@ It uses Redis's names where there are any; an offset is a sequence number here. 
 size of log, and in seconds the age of the oldest missing batch.
 
 Not here: the facts themselves (role.py, and the links); what is wrong (problems.py); the figures of
-a cluster (shard/figures.py).
+a cluster (raft/figures.py).
 Threading: the thread that owns the node.
 """
 

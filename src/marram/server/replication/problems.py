@@ -1,7 +1,7 @@
 """The problems of a primary or a replica, each with its advice.
 
 Not here: what a Problem is, and the problems of the store (node/reports/problems.py); those of a
-cluster (shard/problems.py).
+cluster (raft/problems.py).
 Threading: the thread that owns the node.
 """
 

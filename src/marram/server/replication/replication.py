@@ -4,7 +4,7 @@ It adds the commands that wait, the list of problems, and the stop for a witness
 expected.py) to ServerRole (role.py). This class is also the NodeRole of the layers below
 (node/state.py).
 
-Not here: a node of a cluster, which has the subclass in shard/member_replication.py; what is
+Not here: a node of a cluster, which has the subclass in raft/member_replication.py; what is
 reported (figures.py, problems.py).
 Threading: the thread that owns the node.
 """

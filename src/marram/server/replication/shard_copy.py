@@ -2,7 +2,7 @@
 
 That is a replica of a shard's node, or a restored backup. Its own rows say which slots it has.
 
-Not here: writing these rows (shard/membership.py, shard/own_slots.py).
+Not here: writing these rows (raft/membership.py, sharding/own_slots.py).
 Threading: the thread that owns the store.
 """
 
@@ -71,7 +71,7 @@ def _share(members: bytes | None, claims: bytes | None) -> Share:
     if members is None or claims is None:
         return Share()
     # Imported here, because only the data of a cluster needs them.
-    from marram.cluster.replication.members import decode
+    from marram.cluster.raft.members import decode
     from marram.cluster.sharding import slot_map
 
     roster, known = decode(members), slot_map.decode(claims)

@@ -2,7 +2,7 @@
 
 Replication is built in layers, each a subclass of the one below:
 
-    MemberReplication  (shard/member_replication.py)   only in a cluster: adds the membership
+    MemberReplication  (raft/member_replication.py)   only in a cluster: adds the membership
     Replication        (replication.py)                for commands, backups and the server
     ServerRole         (role.py)                       primary or replica, and changing that
     ReplicationState                                   for the links
@@ -45,7 +45,7 @@ class ReplicationState:
         """Where this server is reached: "resp=host:port http=host:port ..."."""
         self.run_id: bytes = node.env.random_bytes(16)
         self.old_runs: deque[bytes] = deque(maxlen=_OLD_RUNS_MAX)
-        """The run ids of nodes whose release has turned out to be too old (shard/peers.py)."""
+        """The run ids of nodes whose release has turned out to be too old (raft/peers.py)."""
         # The node id is derived from the store's location instead of being stored, so that a copied
         # directory counts as a new replica.
         where = f"{node.env.hostname()}\0{store.directory}".encode("utf-8", "surrogateescape")

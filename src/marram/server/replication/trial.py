@@ -8,7 +8,7 @@ reports the refusal, but its directory gets its former record back (RoleOnTrial)
 Every other failure may pass, so the role changes: the upstream may be down, may get the right
 password, or may be this server's replica and about to be promoted.
 
-Not here: the change of role (role.py); the same rule for a cluster's node (shard/joining.py).
+Not here: the change of role (role.py); the same rule for a cluster's node (raft/joining.py).
 Threading: the thread that owns the node.
 """
 

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, NamedTuple, Protocol
 
-from marram.cluster.replication.election import HeartbeatReply, LeaderHeartbeat, TimeoutNow
-from marram.cluster.replication.encoding import Decoder
+from marram.cluster.encoding import Decoder
+from marram.cluster.raft.election import HeartbeatReply, LeaderHeartbeat, TimeoutNow
 from tests.server.node.simulation.agenda import Time
 
 SILENCE_MS = 3000

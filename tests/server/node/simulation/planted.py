@@ -15,9 +15,9 @@ from pathlib import Path
 
 from tests.lab.prove.planted import SOURCE, Bug, planted
 
-_MEMBERSHIP = "server/shard/membership.py"
+_MEMBERSHIP = "server/raft/membership.py"
 _UPSTREAM = "server/replication/upstream_connection.py"
-_RECONFIGURATION = "server/shard/reconfiguration.py"
+_RECONFIGURATION = "server/raft/reconfiguration.py"
 
 # In place of a system, each has the rule that it breaks.
 BUGS = {
@@ -31,7 +31,7 @@ BUGS = {
     "vote not read": Bug(
         "persist-vote-before-reply",
         "a node that starts forgets for which candidate it has voted",
-        "server/shard/member.py",
+        "server/raft/member.py",
         "epoch, vote = ballot.epoch, ballot.vote",
         'epoch, vote = ballot.epoch, b""',
     ),
@@ -87,14 +87,14 @@ BUGS = {
     "commits by counting": Bug(
         "commit-own-epoch-first",
         "a new leader commits batches of earlier epochs by themselves",
-        "server/shard/member.py",
+        "server/raft/member.py",
         "AckRules(since=since,",
         "AckRules(since=1,",
     ),
     "commits alone": Bug(
         "commit-by-majority",
         "a new leader waits for no other disk",
-        "server/shard/member.py",
+        "server/raft/member.py",
         "voters=self.roster.members.sets)",
         "voters=({self.node_id},))",
     ),
@@ -213,7 +213,7 @@ BUGS = {
     "forgets the old voters": Bug(
         "joint-consensus",
         "a leader that is elected in a joint consensus counts only the new voters",
-        "server/shard/member.py",
+        "server/raft/member.py",
         "voters=self.roster.members.sets)",
         "voters=(self.roster.members.voters,))",
     ),
@@ -248,14 +248,14 @@ BUGS = {
     "hands over before reads": Bug(
         "transfer-when-quiet",
         "a transfer waits for the writes, and not for the reads",
-        "server/shard/transfer.py",
+        "server/raft/transfer.py",
         " and self._election.confirmed >= self.heartbeat",
         "",
     ),
     "restart forgets the lease": Bug(
         "leader-lease",
         "a node votes and campaigns right after its start",
-        "server/shard/member.py",
+        "server/raft/member.py",
         "options, random, self._now())",
         "options, random, 0)",
     ),

@@ -17,7 +17,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from marram.cluster.replication.election import (
+from marram.cluster.raft.election import (
     HeartbeatReply,
     LeaderHeartbeat,
     RequestVote,
@@ -25,7 +25,7 @@ from marram.cluster.replication.election import (
     Tip,
     VoteReply,
 )
-from marram.cluster.replication.members import Members, decode
+from marram.cluster.raft.members import Members, decode
 from marram.cluster.replication.messages import Ack
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.replication.record import Ballot, read_ballot

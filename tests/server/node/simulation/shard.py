@@ -15,7 +15,7 @@ from random import Random
 from string import ascii_lowercase
 from typing import Any, Self
 
-from marram.cluster.replication.members import Members
+from marram.cluster.raft.members import Members
 from tests.server.node.simulation.agenda import Time
 from tests.server.node.simulation.clients import Connection, Counters, SteadyClient
 from tests.server.node.simulation.deadlines import Comparison

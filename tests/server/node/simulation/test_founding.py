@@ -9,7 +9,7 @@ import pytest
 
 from marram.errors import InvalidArgument
 from marram.foundation.protocol.replies import OK
-from marram.server.shard.recover import recover
+from marram.server.raft.recover import recover
 from tests.depth import SEED, deep
 from tests.server.node.simulation.events import isolate
 from tests.server.node.simulation.hosts import Host

@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from marram.cluster.replication.election import RequestVote, SendMessage, VoteReply
+from marram.cluster.raft.election import RequestVote, SendMessage, VoteReply
 from marram.foundation.protocol.replies import OK
 from tests.depth import SEED, deep
 from tests.lab.prove.planted import planted

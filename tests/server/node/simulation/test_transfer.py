@@ -1,4 +1,4 @@
-"""A transfer of leadership fails no request, whatever has begun it (shard/transfer.py)."""
+"""A transfer of leadership fails no request, whatever has begun it (raft/transfer.py)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from marram.cluster.sharding.moves import Moves
 from marram.foundation.coding.slots import Slots, slot_of
 from marram.foundation.protocol.replies import OK
-from marram.server.shard import slot_migration
+from marram.server.sharding import slot_migration
 from tests.server.node.simulation.hosts import Host
 from tests.server.node.simulation.shard import Shard
 

@@ -33,8 +33,8 @@ from marram.server.listeners.http.query import read_query
 from marram.server.listeners.http.replies import JSON, POSITION_HEADER, JsonResponse
 from marram.server.listeners.http.route import ERROR, NamedSchema, Routes, closed_object
 from marram.server.listeners.refused import Refused
+from marram.server.raft.descriptions import ShardMembers
 from marram.server.replication.address import read_addresses
-from marram.server.shard.descriptions import ShardMembers
 
 routes: Final = Routes()
 

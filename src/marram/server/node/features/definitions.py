@@ -3,8 +3,8 @@
 A definition has a name and a text: a user's line, or a library's source. The empty text stands for
 a definition that does not exist.
 
-Not here: storing them (users.py, units/libraries.py); their versions (shard/versions.py); passing
-them between shards (shard/exchange.py).
+Not here: storing them (users.py, units/libraries.py); their versions (sharding/versions.py);
+passing them between shards (sharding/exchange.py).
 Threading: the node's thread.
 """
 

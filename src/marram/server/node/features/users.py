@@ -11,7 +11,7 @@ last line is never blank, so every release reads it, as replicas must during an 
 
 Rule users-follow-their-row: the step that changes the row also changes the users in memory, before
 any client is served again. That step is a command here, or it calls row_changed(): a batch from the
-upstream, a rollback, a full copy, or the users of another shard (shard/exchange.py).
+upstream, a rollback, a full copy, or the users of another shard (sharding/exchange.py).
 
 The user "default" always exists. If it needs no password, new sessions are logged in as it.
 

@@ -2,7 +2,7 @@
 
 The log's positions are sampled at each tick, so a write pays nothing for this.
 
-Not here: what follows from a long wait (problems.py, shard/health.py).
+Not here: what follows from a long wait (problems.py, raft/health.py).
 Threading: the thread that owns the node.
 """
 

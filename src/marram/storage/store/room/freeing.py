@@ -34,7 +34,7 @@ QUEUES: Final = b"marram-queues/"
 FREES_ROOM: Final = (OWN_KEYSPACE, b"user-deleted")
 """A row that never exists. Deleting it marks a batch that must be admitted although it has puts."""
 
-# These internal rows hold a shard's list of nodes (server/shard/membership.py), its slot map and
+# These internal rows hold a shard's list of nodes (server/raft/membership.py), its slot map and
 # its moves of slots (own_slots.py).
 _SHARD_ROWS: Final = tuple((OWN_KEYSPACE, key) for key in (b"members", b"atlas", b"moves"))
 _MARKERS: Final = ((OWN_KEYSPACE, MOVED_KEY), (OWN_KEYSPACE, WITHIN_KEY))
