@@ -1,10 +1,9 @@
-"""Log shipping and Raft's election, as state machines without sockets, files or a clock.
+"""Log shipping between a replica and its upstream, as state machines without I/O or a clock.
 
-Log shipping, between a replica and its upstream (docs/internals/replication.md):
+A shard's leader and its followers use the same machines: this is Raft's log replication, too.
+docs/internals/replication.md describes the protocol.
 
     messages.py         the messages of the two ends
-    encoding.py         the bytes of all messages, also of those between members
-    fields.py           the kinds of fields that they are made of
     effects.py          what the two machines ask of their shell
     primary.py          ReplicaFeed: the upstream's end of a link
     replica.py          Follower: the replica's end
@@ -16,10 +15,6 @@ Log shipping, between a replica and its upstream (docs/internals/replication.md)
     lag.py              how far a replica is behind
     catching_up.py      when a replica has caught up, and whether it gains on its upstream
 
-Raft, among the members of a shard (docs/internals/raft.md, docs/internals/members.md):
-
-    quorum.py           majorities
-    members.py          voters and learners, and joint consensus
-    election.py         votes and heartbeats: which member leads
-    member_messages.py  the other messages between members
+Not here: the bytes of the messages (cluster/encoding.py), and who leads (raft/election.py).
+marram.server.replication carries the effects out.
 """
