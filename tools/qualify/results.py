@@ -109,7 +109,7 @@ class Results:
             return "not run"
         if result.why_failed:
             return f"**failed**: {result.why_failed}"
-        text = f"passed in {result.minutes} min"
+        text = "passed"
         if result.counts:
             text += ": " + ", ".join(f"{n:,} {what}" for what, n in sorted(result.counts.items()))
         return text
