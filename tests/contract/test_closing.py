@@ -291,7 +291,7 @@ else:
     run, db = bool, marram.open(sys.argv[1], **options)
 run(db.put(b"k", b"v"))
 run(db.checkpoint())
-# If the exit stopped this work, the finalizer could meet a known fault (docs/known-faults.md).
+# If the exit stopped this work, the finalizer could fail (docs/limits-library.md).
 for thread in threading.enumerate():
     if thread.name == "marram-compaction":
         thread.join()

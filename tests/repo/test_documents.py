@@ -50,7 +50,6 @@ ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "limits.md",
     "limits-backups.md",
     "limits-clusters.md",
-    "limits-jobs.md",
     "limits-library.md",
     "production.md",
     "server-tutorial.md",
