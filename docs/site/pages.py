@@ -23,6 +23,8 @@ OVERVIEW = "overview.md"
 INTERNALS = "internals/README.md"
 HISTORY = ("upgrade-steps.md", "CHANGELOG.md")
 """The search leaves these pages out, so that it finds the guide to a topic and not its past."""
+CONTRIBUTORS_BOOST = 0.2
+"""The search multiplies the score of a page for contributors by this, so guides come first."""
 LINK = re.compile(r"\[([^]]+)\]\(([^)#\s]+)(#[^)]*)?\)")
 LISTED = re.compile(r"^\* \[([^]]+)\]\(([^)#]+)\)", re.MULTILINE)
 
@@ -61,11 +63,20 @@ def name_in_site(path: Path) -> str:
     return OVERVIEW if path.name == "README.md" else path.name
 
 
+def is_for_contributors(path: Path) -> bool:
+    """Whether the contents for contributors list this document."""
+    contents = DOCS / INTERNALS
+    listed = LISTED.findall(contents.read_text())
+    return any((contents.parent / page).resolve() == path.resolve() for _, page in listed)
+
+
 def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     """Links as the site has them; marks that only the tests read are removed."""
     here = Path(page.file.abs_src_path)
     if here.name in HISTORY:
         page.meta["search"] = {"exclude": True}
+    elif is_for_contributors(here):
+        page.meta["search"] = {"boost": CONTRIBUTORS_BOOST}
     up = "../" * page.file.src_uri.count("/")
 
     def link(match: re.Match[str]) -> str:
