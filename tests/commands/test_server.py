@@ -103,10 +103,10 @@ def test_info_counts_commands_and_errors(client: Client) -> None:
 def test_one_slow_call_does_not_skew_the_estimate_for_untimed_calls(
     world: World, client: Client, small_us: list[int]
 ) -> None:
-    (row,) = [each for each in world.node.rows.statistics() if each.name == "hset"]
+    (entry,) = [each for each in world.node.commands.statistics() if each.name == "hset"]
     for elapsed_us in (40_000, *small_us):
-        row.record(elapsed_us)
-    row.calls = 50_000
+        entry.record(elapsed_us)
+    entry.calls = 50_000
     figures = info(client, "commandstats")["cmdstat_hset"]
     untimed_us = (50_000 - 1 - len(small_us)) * 3 if small_us else 0
     assert f",usec={40_000 + sum(small_us) + untimed_us}," in figures
@@ -116,16 +116,16 @@ def test_one_slow_call_does_not_skew_the_estimate_for_untimed_calls(
 def test_the_cold_first_call_of_a_burst_does_not_stand_for_the_others(
     world: World, client: Client, bursts: int
 ) -> None:
-    (row,) = [each for each in world.node.rows.statistics() if each.name == "hset"]
+    (entry,) = [each for each in world.node.commands.statistics() if each.name == "hset"]
     for _ in range(bursts):
         world.node.tick()
         for elapsed_us in (700, *[3] * 999):
-            row.calls += 1
-            if row.timed:
-                row.record(elapsed_us)
+            entry.calls += 1
+            if entry.timed:
+                entry.record(elapsed_us)
     figures = info(client, "commandstats")["cmdstat_hset"]
     assert f",usec={bursts * (700 + 3 * 999)}," in figures
-    assert row.timed_calls < row.calls / 100
+    assert entry.timed_calls < entry.calls / 100
 
 
 def test_info_says_how_fast_commands_come(world: World, client: Client) -> None:

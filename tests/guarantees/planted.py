@@ -30,7 +30,7 @@ BUGS = {
     "a change of users skips its level": _bug(
         "ack_level",
         "server/node/state.py",
-        "(row.name in CHANGE_USERS and not self.settings.users_file)",
+        "(entry.name in CHANGE_USERS and not self.settings.users_file)",
         "False",
     ),
     "deleting an absent user is no write": _bug(

@@ -22,7 +22,7 @@ from marram.foundation.coding.slots import SLOTS
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.server import process
 from marram.server.listeners import forward
-from marram.server.node import rows
+from marram.server.node import command_table
 from marram.server.sockets.budget import forwarded_max
 from tests.api.client.spread import await_groups, await_rest, await_voters, take
 from tests.polling import DEADLINE_S, until
@@ -291,7 +291,7 @@ def test_the_leader_checks_the_password_of_every_request(pair: Nodes) -> None:
             assert web.ask("PUT", "/v1/kv/k", TEXT, old).status == 200
             assert next(kv.Scan(ScanRequest(prefix=b"k"), metadata=old.items())).key == b"k"
             # Change the password at the leader alone, as if the follower were behind.
-            changed = known.set(["resetpass", ">new"], leader.server.node.rows.lookup)
+            changed = known.set(["resetpass", ">new"], leader.server.node.commands.lookup)
             leader.call(lambda _, new=changed: users._adopt({**users._by_name, "app": new}))
             assert request() == "forbidden"
 
@@ -318,8 +318,10 @@ def test_a_leader_that_lacks_the_command_leaves_the_redirect(
     pair: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader, follower = pair
-    row = leader.server.node.rows.find(b"forwarded")
-    monkeypatch.setattr(row, "run", lambda _, args: ErrorReply(rows.unknown_command(args)))
+    entry = leader.server.node.commands.find(b"forwarded")
+    monkeypatch.setattr(
+        entry, "run", lambda _, args: ErrorReply(command_table.unknown_command(args))
+    )
     with Web(follower) as web, stub(follower) as kv:
         answer = web.put("older", b"v")
         assert answer.headers["x-marram-primary"] == leader.server.addresses["http"]

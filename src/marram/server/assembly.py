@@ -19,6 +19,7 @@ from marram.commands.spec import Command
 from marram.foundation.env.api import Env
 from marram.server.node.access.passwords import RANDOM_BYTES, Password
 from marram.server.node.clients import Clients
+from marram.server.node.command_table import CommandTable
 from marram.server.node.copying.rdb_sync import Copies
 from marram.server.node.features.blocked import BlockedCommands
 from marram.server.node.features.feeds import Feeds
@@ -39,7 +40,6 @@ from marram.server.node.reports.latency import Latency
 from marram.server.node.reports.monitor import Monitors
 from marram.server.node.reports.rates import Counts
 from marram.server.node.reports.slowlog import SlowLog
-from marram.server.node.rows import Rows
 from marram.server.node.session import Session
 from marram.server.node.settings import Settings
 from marram.server.node.units.libraries import Libraries
@@ -88,7 +88,7 @@ class Node(Pipeline):
 
         channels.tell_others, shard_channels.tell_others   forward messages to the other nodes
         clients.is_moving                                  holds commands back during a slot move
-        Row.run of a few commands                          their handlers for a cluster
+        CommandEntry.run of a few commands                 their handlers for a cluster
 
     Each listener sets the callbacks of its own sessions (session.py). The node in turn hooks into
     the store: `expiry.began_ms` here, and the expiry and eviction callbacks in observers.py.
@@ -116,7 +116,7 @@ class Node(Pipeline):
         Membership.
         Raises Corruption, OSError for that file.
         """
-        Pipeline.__init__(self, store, settings, env, loop, Rows(commands))
+        Pipeline.__init__(self, store, settings, env, loop, CommandTable(commands))
         self.on_shutdown = None
         self._make_parts()
         self.parameters: Parameters = Parameters(
@@ -204,12 +204,12 @@ class Node(Pipeline):
         self.replication.tick()
         self.latency.record("expire-cycle", int(self.upkeep.tick()), self._clock.wall_ms() // 1000)
         self._update_needs_checks()
-        self.rows.sample()
+        self.commands.sample()
         self.snapshots.close_old(self.now_ms)
         self.feeds.tick()
         self.large_values.tick()
         totals = Counts(
-            self.rows.total_calls(), self.traffic.received_bytes, self.traffic.sent_bytes
+            self.commands.total_calls(), self.traffic.received_bytes, self.traffic.sent_bytes
         )
         self.upkeep.rates.sample(self.env.monotonic_ns(), totals)
 
@@ -235,7 +235,7 @@ class Node(Pipeline):
 
     def reset_statistics(self) -> None:
         """CONFIG RESETSTAT."""
-        self.rows.reset()
+        self.commands.reset()
         self.upkeep.rates.clear()
         self.errors.clear()
         self.users.denials.clear()

@@ -30,9 +30,9 @@ from marram.foundation.coding.batch import DATABASES
 from marram.foundation.env.api import Env
 from marram.server.assembly import Node
 from marram.server.listeners.connection import ConnectionRegistry
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.reports.problems import REASONS
 from marram.server.node.reports.process import usage
-from marram.server.node.rows import Row
 from marram.server.replication.figures import lags
 from marram.server.replication.figures import stats as replication_stats
 from marram.storage.log.figures import Figures
@@ -298,12 +298,12 @@ class Metrics:
         failed = CounterMetricFamily(
             "marram_commands_failed", "Commands that returned an error.", labels=["command"]
         )
-        for row in self._node.rows.statistics():
-            if row.calls or row.failed or row.rejected:
-                calls.add_metric([row.name], row.calls)
-                failed.add_metric([row.name], row.failed + row.rejected)
-        yield from (calls, failed, _duration_histogram(self._node.rows.statistics()))
-        hits, misses = self._node.rows.lookups()
+        for entry in self._node.commands.statistics():
+            if entry.calls or entry.failed or entry.rejected:
+                calls.add_metric([entry.name], entry.calls)
+                failed.add_metric([entry.name], entry.failed + entry.rejected)
+        yield from (calls, failed, _duration_histogram(self._node.commands.statistics()))
+        hits, misses = self._node.commands.lookups()
         yield _counter("keyspace_hits", "Lookups that found their key.", hits)
         yield _counter("keyspace_misses", "Lookups that did not find their key.", misses)
         requests = CounterMetricFamily(
@@ -483,21 +483,21 @@ def _about_compactions(figures: dict[str, Any] | None) -> Iterator[Metric]:
         yield _counter(f"lsm_compaction_{name}", help, figures[name])
 
 
-def _duration_histogram(rows: Iterable[Row]) -> HistogramMetricFamily:
+def _duration_histogram(entries: Iterable[CommandEntry]) -> HistogramMetricFamily:
     """Return the durations of the timed calls, by command. Bucket bounds grow by a factor of 4."""
     family = HistogramMetricFamily(
         "marram_command_duration_seconds",
         "Time to run a command, without the wait for the disk. Fast ones are sampled every 0.1 s.",
         labels=["command"],
     )
-    for row in rows:
+    for entry in entries:
         # counts[n] is the number of calls in the bucket just below 2^n us.
-        counts = row.histogram_us
-        if row.timed_calls:
+        counts = entry.histogram_us
+        if entry.timed_calls:
             bounds = range(0, _LONGEST, 2)
             buckets = [(repr((1 << n) / 1e6), float(sum(counts[: n + 1]))) for n in bounds]
             buckets.append(("+Inf", float(sum(counts))))
-            family.add_metric([row.name], buckets, row.usec / 1e6)
+            family.add_metric([entry.name], buckets, entry.usec / 1e6)
     return family
 
 

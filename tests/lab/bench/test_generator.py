@@ -37,7 +37,7 @@ def endpoint_of(running: Running, protocol: str = "resp", password: str = "") ->
 
 def calls(running: Running, name: str) -> int:
     def count(server: Any) -> int:
-        return {row.name: row.calls for row in server.node.rows.statistics()}.get(name, 0)
+        return {entry.name: entry.calls for entry in server.node.commands.statistics()}.get(name, 0)
 
     return running.call(count)
 

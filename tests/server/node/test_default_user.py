@@ -153,7 +153,7 @@ def test_the_recommended_rules_allow_no_write_beyond_a_users_keys(net: Net) -> N
     assert ann is not None
     allowed = {
         row.name
-        for each in world.node.rows
+        for each in world.node.commands
         for row in (each, *each.subcommands)
         if row.writes and ann.denies(row, [*row.name.encode().split(b"|"), *[b"1"] * 8]) is None
     }

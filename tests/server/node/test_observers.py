@@ -92,8 +92,10 @@ def test_each_error_of_a_script_is_counted_once(world: World, client: Client) ->
     ):
         client.error("EVAL", script, 0)
     assert world.node.errors == {"MINE": 1, "ERR": 4}
-    rows = {row.name: (row.failed, row.rejected) for row in world.node.rows.statistics()}
-    assert [rows[name] for name in ("eval", "incr", "get")] == [(5, 0), (2, 0), (0, 1)]
+    commands = {
+        entry.name: (entry.failed, entry.rejected) for entry in world.node.commands.statistics()
+    }
+    assert [commands[name] for name in ("eval", "incr", "get")] == [(5, 0), (2, 0), (0, 1)]
 
 
 @needs_lua

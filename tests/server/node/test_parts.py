@@ -15,13 +15,13 @@ from marram.foundation.env.posix import posix_env
 from marram.foundation.protocol.replies import OK
 from marram.server.node.access.passwords import Password
 from marram.server.node.access.rights import User, digest_of
+from marram.server.node.command_table import CommandEntry, CommandTable
 from marram.server.node.deferred import Deferred
 from marram.server.node.maintenance.upkeep import EXPIRY_KEYS, EXPIRY_SLICE_MS
 from marram.server.node.reports.latency import Latency
 from marram.server.node.reports.monitor import quoted
 from marram.server.node.reports.process import usage
 from marram.server.node.reports.slowlog import REDACTED, SlowLog, redacted, truncated
-from marram.server.node.rows import Row, Rows
 from marram.server.node.work import Work
 from tests.server.node.harness import FakeLoop, World
 from tests.simulated.disk import MemoryEnv
@@ -150,23 +150,25 @@ def test_a_closed_session_holds_no_reference_to_its_connection() -> None:
 
 
 def test_spellings_are_cached_within_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
-    rows = Rows(row.command for row in World().node.rows.statistics() if "|" not in row.name)
-    before = len(rows.spellings)
-    get = rows.find(b"GeT")
-    assert isinstance(get, Row)
-    assert rows.spellings[b"GeT"] is get is rows.find(b"get")
-    monkeypatch.setattr("marram.server.node.rows._NAMES_CACHED_MAX", before + 1)
-    assert rows.find(b"gEt") is get
-    assert len(rows.spellings) == before + 1
+    commands = CommandTable(
+        entry.command for entry in World().node.commands.statistics() if "|" not in entry.name
+    )
+    before = len(commands.spellings)
+    get = commands.find(b"GeT")
+    assert isinstance(get, CommandEntry)
+    assert commands.spellings[b"GeT"] is get is commands.find(b"get")
+    monkeypatch.setattr("marram.server.node.command_table._NAMES_CACHED_MAX", before + 1)
+    assert commands.find(b"gEt") is get
+    assert len(commands.spellings) == before + 1
 
 
 def test_a_histogram_counts_in_powers_of_two() -> None:
-    row = next(iter(World().node.rows.statistics()))
+    entry = next(iter(World().node.commands.statistics()))
     for elapsed_us in (0, 1, 2, 3, 1000, 1 << 40):
-        row.record(elapsed_us)
-    counts = row.histogram_us
+        entry.record(elapsed_us)
+    counts = entry.histogram_us
     assert (counts[0], counts[1], counts[2], counts[10], counts[31]) == (1, 1, 2, 1, 1)
-    assert row.timed_calls == sum(counts) == 6
+    assert entry.timed_calls == sum(counts) == 6
 
 
 # -- upkeep ----------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from marram.foundation.coding.batch import Batch, put
 from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.protocol.replies import NO_REPLY, NULL_ARRAY, OK, QUEUED, ErrorReply
 from marram.server.node.access.passwords import RANDOM_BYTES, Password
-from marram.server.node.rows import Row
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.settings import Settings
 from marram.server.node.state import OUT_OF_MEMORY
 from tests.server.node.harness import PENDING, Client, World
@@ -81,10 +81,10 @@ def test_names_are_found_in_any_case(client: Client, name: str) -> None:
 
 
 def test_unknown_commands_are_not_cached(world: World, client: Client) -> None:
-    before = len(world.node.rows.spellings)
+    before = len(world.node.commands.spellings)
     for number in range(100):
         client(f"name{number}")
-    assert len(world.node.rows.spellings) == before
+    assert len(world.node.commands.spellings) == before
 
 
 def test_an_unknown_command_is_quoted_as_redis_quotes_it(client: Client) -> None:
@@ -166,13 +166,13 @@ def broken(reader: Any, args: Any) -> Any:
 def test_an_unexpected_exception_is_answered_and_logged(
     world: World, client: Client, caplog: pytest.LogCaptureFixture, name: bytes
 ) -> None:
-    row = world.node.rows.find(name)
-    assert row is not None
-    kept, row.run = row.run, broken
+    entry = world.node.commands.find(name)
+    assert entry is not None
+    kept, entry.run = entry.run, broken
     with caplog.at_level(logging.ERROR, "marram.server.node"):
         assert client.error(name, "k") == "ERR internal error"
     assert "ZeroDivisionError" in caplog.text
-    row.run = kept
+    entry.run = kept
     assert client("SET", "k", "v") is OK
 
 
@@ -182,7 +182,7 @@ def test_a_failed_import_is_told_to_the_client_and_to_the_operator(
     def imports(reader: Any, args: Any) -> Any:
         raise ImportError("Restart it")
 
-    monkeypatch.setattr(world.node.rows.find(b"MGET"), "run", imports)
+    monkeypatch.setattr(world.node.commands.find(b"MGET"), "run", imports)
     with caplog.at_level(logging.ERROR, "marram.server.node"):
         assert client.error(b"MGET", "k") == "ERR Restart it"
     assert "Restart it" in caplog.text
@@ -191,15 +191,15 @@ def test_a_failed_import_is_told_to_the_client_and_to_the_operator(
 def test_an_exception_in_the_middle_of_exec_leaves_the_others_alone(
     world: World, client: Client
 ) -> None:
-    row = world.node.rows.find(b"get")
-    assert row is not None
+    entry = world.node.commands.find(b"get")
+    assert entry is not None
     client("MULTI")
     client("SET", "a", "1")
     client("GET", "a")
     client("SET", "b", "2")
-    kept, row.run = row.run, broken
+    kept, entry.run = entry.run, broken
     replies = client("EXEC")
-    row.run = kept
+    entry.run = kept
     assert [type(reply) for reply in replies] == [type(OK), ErrorReply, type(OK)]
     assert client("MGET", "a", "b") == [b"1", b"2"]
 
@@ -393,34 +393,36 @@ def test_calls_refusals_and_failures_are_counted_apart(world: World, client: Cli
     client("GET")
     client("INCR", "k")
     client("MGET", "k", "missing", "missing")
-    row = world.node.rows.find(b"get")
-    incr = world.node.rows.find(b"incr")
-    assert row is not None
+    entry = world.node.commands.find(b"get")
+    incr = world.node.commands.find(b"incr")
+    assert entry is not None
     assert incr is not None
-    assert (row.calls, row.rejected, row.failed) == (2, 1, 0)
+    assert (entry.calls, entry.rejected, entry.failed) == (2, 1, 0)
     assert (incr.calls, incr.rejected, incr.failed) == (1, 0, 1)
-    assert world.node.rows.lookups() == (2, 3)
+    assert world.node.commands.lookups() == (2, 3)
     assert world.node.errors == {"ERR": 2}
     world.node.reset_statistics()
-    assert world.node.rows.total_calls() == 0
+    assert world.node.commands.total_calls() == 0
     assert world.node.errors == {}
 
 
 def test_data_handlers_whose_keys_are_known_take_the_fast_path() -> None:
-    def row(words: str = "readonly", **changes: Any) -> Row:
+    def entry(words: str = "readonly", **changes: Any) -> CommandEntry:
         shape = {"complexity": "O(1)", "keys": (1, 1, 1), "control": False, **changes}
-        return Row(Command("x", broken, 2, frozenset(words.split()), "string", "X.", **shape))
+        return CommandEntry(
+            Command("x", broken, 2, frozenset(words.split()), "string", "X.", **shape)
+        )
 
-    assert row().fast_path
-    assert not row(control=True).fast_path
-    assert row(keys=(1, -1, 1)).fast_path
-    assert not row(keys=(1, 2, 1)).fast_path
-    assert not row(keys=(2, 2, 1)).fast_path
-    assert row(complexity="O(N)").fast_path
-    assert row("write").fast_path
-    assert row("write", complexity="O(N)").fast_path
-    assert row(find_keys=lambda args: [1]).fast_path
-    assert row(find_keys=lambda args: [1]).many_keys
+    assert entry().fast_path
+    assert not entry(control=True).fast_path
+    assert entry(keys=(1, -1, 1)).fast_path
+    assert not entry(keys=(1, 2, 1)).fast_path
+    assert not entry(keys=(2, 2, 1)).fast_path
+    assert entry(complexity="O(N)").fast_path
+    assert entry("write").fast_path
+    assert entry("write", complexity="O(N)").fast_path
+    assert entry(find_keys=lambda args: [1]).fast_path
+    assert entry(find_keys=lambda args: [1]).many_keys
 
 
 # -- CLIENT REPLY ----------------------------------------------------------------------------------
@@ -464,11 +466,11 @@ def test_a_handler_may_write_many_changes_as_one_batch(world: World, client: Cli
     def run(reader: Any, args: Any) -> Batch:
         return Batch(OK, [put(0, b"a", b"1"), put(0, b"b", b"2")])
 
-    row = world.node.rows.find(b"SET")
-    assert row is not None
-    kept, row.run = row.run, run
+    entry = world.node.commands.find(b"SET")
+    assert entry is not None
+    kept, entry.run = entry.run, run
     client("SET", "x", "y")
-    row.run = kept
+    entry.run = kept
     assert world.store.last == 1
     assert client("MGET", "a", "b") == [b"1", b"2"]
 

@@ -58,7 +58,7 @@ def test_the_row_always_reads_as_a_users_file_without_blank_lines(world: World) 
         if rng.random() < 0.1:
             world.node.users.load()
         lines = row_of(world).decode().splitlines()
-        stored = [str(rights.read_user(line, world.node.rows.lookup)) for line in lines]
+        stored = [str(rights.read_user(line, world.node.commands.lookup)) for line in lines]
         assert sorted(stored) == sorted(map(str, world.node.users))
         assert len(row_of(world)) <= 3 * len("".join(stored)) + 100
 
@@ -116,10 +116,12 @@ def test_rules_build_one_selector_however_many_they_are(
     real = rights.Selector
     monkeypatch.setattr(rights, "Selector", lambda *parts: built.append(parts) or real(*parts))
     rules = [f"{kind}{n}" for kind in ("%R~", "%W~", "&", "+select|", ">") for n in range(200)]
-    user = rights.User("ann").set(rules, world.node.rows.lookup)
+    user = rights.User("ann").set(rules, world.node.commands.lookup)
     assert len(built) == 1
     assert user.selectors[0].keys_text == " ".join(f"~{n}" for n in range(200))
-    assert str(user.set(["-select", "resetpass"], world.node.rows.lookup)).endswith("-@all -select")
+    assert str(user.set(["-select", "resetpass"], world.node.commands.lookup)).endswith(
+        "-@all -select"
+    )
 
 
 # -- the users file --------------------------------------------------------------------------------

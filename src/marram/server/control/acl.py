@@ -108,7 +108,7 @@ def _cat(context: Context, args: Args) -> Reply:
     wanted = _text(args[2]).lower()
     if wanted not in CATEGORIES:
         raise CommandError(f"ERR Unknown category '{_text(args[2])}'")
-    rows = [each for row in context.node.rows for each in (row, *row.subcommands)]
+    rows = [each for row in context.node.commands for each in (row, *row.subcommands)]
     return [row.name.encode() for row in rows if wanted in categories(row)]
 
 
@@ -130,7 +130,7 @@ def _dryrun(context: Context, args: Args) -> Reply:
     if user is None:
         raise CommandError(f"ERR User '{_text(args[2])}' not found")
     command = args[3:]
-    row = context.node.rows.lookup(command[0])
+    row = context.node.commands.lookup(command[0])
     if row is not None and row.subcommands and len(command) > 1:
         wanted = f"{row.name}|{_text(command[1]).lower()}"
         row = next((sub for sub in row.subcommands if sub.name == wanted), None)

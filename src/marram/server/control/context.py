@@ -45,8 +45,8 @@ class Context:
     def readable(self) -> Readable | None:
         """The keys that the running command may name to the session's user; None for all."""
         session = self.node.session
-        assert session.last_row is not None
-        return session.user.listed_by(session.last_row.name)
+        assert session.last_command is not None
+        return session.user.listed_by(session.last_command.name)
 
     @property
     def now_ms(self) -> int:

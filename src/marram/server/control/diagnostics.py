@@ -92,7 +92,7 @@ def _latency_reset(context: Context, args: Args) -> Reply:
 def _latency_histogram(context: Context, args: Args) -> Reply:
     wanted = {name.lower().decode("latin-1") for name in args[2:]}
     found: dict[bytes, Reply] = {}
-    for statistic in context.node.rows.statistics():
+    for statistic in context.node.commands.statistics():
         counts = statistic.histogram_us
         mine = {statistic.name, statistic.name.partition("|")[0]}
         if not any(counts) or (wanted and not mine & wanted):

@@ -21,10 +21,10 @@ from typing import Any, Final
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.native.freeing import BACKLOG
 from marram.server.assembly import Node
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.parameters import policy_name
 from marram.server.node.reports.problems import Problem
 from marram.server.node.reports.process import usage
-from marram.server.node.rows import Row
 from marram.server.node.settings import COMPATIBLE_VERSION
 from marram.server.replication import figures
 from marram.storage.tools import machine
@@ -314,12 +314,12 @@ def _field(value: object) -> object:
 
 
 def _stats(node: Node) -> Fields:
-    hits, misses = node.rows.lookups()
+    hits, misses = node.commands.lookups()
     exceeded_ms, current_ms = node.store.room.exceeded_ms()
     rates, denials = node.upkeep.rates.per_second(), node.users.denials
     return {
         "total_connections_received": node.clients.opened,
-        "total_commands_processed": node.rows.total_calls(),
+        "total_commands_processed": node.commands.total_calls(),
         "instantaneous_ops_per_sec": round(rates.commands),
         "total_net_input_bytes": node.traffic.received_bytes,
         "total_net_output_bytes": node.traffic.sent_bytes,
@@ -372,27 +372,27 @@ def _modules(node: Node) -> Fields:
 
 def _command_stats(node: Node) -> Fields:
     found = {}
-    for row in node.rows.statistics():
-        if row.calls or row.rejected:
-            total_us = row.usec + (row.calls - row.timed_calls) * _typical_us(row)
-            mean_us = total_us / row.calls if row.calls else 0
-            found[f"cmdstat_{row.name}"] = (
-                f"calls={row.calls},usec={round(total_us)},usec_per_call={mean_us:.2f},"
-                f"rejected_calls={row.rejected},failed_calls={row.failed}"
+    for entry in node.commands.statistics():
+        if entry.calls or entry.rejected:
+            total_us = entry.usec + (entry.calls - entry.timed_calls) * _typical_us(entry)
+            mean_us = total_us / entry.calls if entry.calls else 0
+            found[f"cmdstat_{entry.name}"] = (
+                f"calls={entry.calls},usec={round(total_us)},usec_per_call={mean_us:.2f},"
+                f"rejected_calls={entry.rejected},failed_calls={entry.failed}"
             )
     return found
 
 
-def _typical_us(row: Row) -> float:
+def _typical_us(entry: CommandEntry) -> float:
     """Estimate the duration of an untimed call, as the median of the short timed calls.
 
     A mean would let one HSET of 100,000 fields stand for thousands of small ones.
     """
-    counts = row.histogram_us[:_SHORT_BUCKETS]
+    counts = entry.histogram_us[:_SHORT_BUCKETS]
     for bucket, so_far in enumerate(accumulate(counts)):
         if so_far and 2 * so_far >= sum(counts):
             middle_us = 0.75 * (1 << bucket)  # a bucket is [2**(bucket - 1), 2**bucket)
-            return min(middle_us, row.usec / row.timed_calls)
+            return min(middle_us, entry.usec / entry.timed_calls)
     return 0
 
 

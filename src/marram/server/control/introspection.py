@@ -34,7 +34,7 @@ from marram.server.node.access.categories import categories
 def find(context: Context, name: bytes) -> Command | None:
     """The row of "get", or of a subcommand written "client|list"."""
     first, _, second = name.partition(b"|")
-    row = context.node.rows.lookup(first)
+    row = context.node.commands.lookup(first)
     if row is None or not second:
         return row
     wanted = name.lower().decode("latin-1")
@@ -82,11 +82,11 @@ def documentation(row: Command) -> dict[bytes, Reply]:
 
 
 def _all(context: Context, args: Args) -> Reply:
-    return [entry(row) for row in context.node.rows]
+    return [entry(row) for row in context.node.commands]
 
 
 def _count(context: Context, args: Args) -> Reply:
-    return sum(1 for _ in context.node.rows)
+    return sum(1 for _ in context.node.commands)
 
 
 def _info(context: Context, args: Args) -> Reply:
@@ -98,12 +98,12 @@ def _info(context: Context, args: Args) -> Reply:
 
 def _docs(context: Context, args: Args) -> Reply:
     rows: Iterable[Command | None]
-    rows = (find(context, name) for name in args[2:]) if len(args) > 2 else context.node.rows
+    rows = (find(context, name) for name in args[2:]) if len(args) > 2 else context.node.commands
     return {row.name.encode(): documentation(row) for row in rows if row is not None}
 
 
 def _list(context: Context, args: Args) -> Reply:
-    rows = [each for row in context.node.rows for each in (row, *row.subcommands)]
+    rows = [each for row in context.node.commands for each in (row, *row.subcommands)]
     if len(args) == 2:
         return [row.name.encode() for row in rows]
     if len(args) != 5 or args[2].upper() != b"FILTERBY":
@@ -137,7 +137,7 @@ def _getkeys_and_flags(context: Context, args: Args) -> Reply:
 def _target(context: Context, args: Args) -> tuple[Command, Args]:
     """The row that `args[2:]` calls, and those arguments."""
     command = args[2:]
-    row = context.node.rows.lookup(command[0])
+    row = context.node.commands.lookup(command[0])
     if row is not None and row.subcommands and len(command) > 1:
         row = find(context, command[0] + b"|" + command[1])
     if row is None:

@@ -223,10 +223,14 @@ class Call:
         # HOT: a leader that serves the key asks nothing else.
         if not node.needs_checks and (node.served is None or node.served[slot_of(key)]):
             return None
-        row = node.find(args)
-        if self._forwarder is None or row is None or self._session.user.denies(row.command, args):
+        entry = node.find(args)
+        if (
+            self._forwarder is None
+            or entry is None
+            or self._session.user.denies(entry.command, args)
+        ):
             return None
-        text = node.role.redirect(self._session, row, args)
+        text = node.role.redirect(self._session, entry, args)
         return ErrorReply(text) if text.startswith(_REDIRECTIONS) else None
 
     def is_redirection(self, reply: Reply) -> bool:
@@ -244,8 +248,8 @@ class Call:
         redirection: this node's refusal. It is the reply if the leader is of release 0.10.0.
         most_bytes: a longer value is replaced by its length; 0 for no limit.
         """
-        row = self._node.find(commands[0])
-        writes = row is not None and row.writes
+        entry = self._node.find(commands[0])
+        writes = entry is not None and entry.writes
         work = self.forwarding().run(commands, key, self._acks, most_bytes, writes=writes)
         found = await self.at_leaders(work, writes=writes)
         if found is None:
@@ -299,8 +303,8 @@ class Call:
     # -- private -----------------------------------------------------------------------------------
 
     def _is_turn_over(self, commands_done: int) -> bool:
-        row = self._session.last_row
-        is_untimed = row is not None and row.fast and commands_done % _UNTIMED_COMMANDS
+        entry = self._session.last_command
+        is_untimed = entry is not None and entry.fast and commands_done % _UNTIMED_COMMANDS
         return not is_untimed and self._committer.is_turn_over()
 
     async def _end_turn(self) -> None:
@@ -469,7 +473,7 @@ class Calls:
 
     def check_permission(self, user: User, command: bytes, ends: Ends) -> None:
         """Raise Refused, and record that in ACL LOG, unless `user` may run `command`."""
-        row = self._node.rows.lookup(command)
+        row = self._node.commands.lookup(command)
         assert row is not None
         denied = user.denies(row, [command])
         if denied is not None:
@@ -605,12 +609,12 @@ class Calls:
 
     def is_read_only(self, args: list[bytes]) -> bool:
         """Whether a command is known and changes nothing."""
-        row = self._node.rows.lookup(args[0])
+        row = self._node.commands.lookup(args[0])
         return row is not None and "readonly" in row.flags
 
     def keys_of(self, args: list[bytes]) -> list[bytes]:
         """Return the keys among a command's arguments; none if the command is invalid."""
-        row = self._node.rows.lookup(args[0])
+        row = self._node.commands.lookup(args[0])
         fits = row is not None and row.accepts(len(args))
         return [args[at] for at in row.key_indexes(args)] if row is not None and fits else []
 

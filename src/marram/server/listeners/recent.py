@@ -120,7 +120,7 @@ class Recent:
         """Return the running totals: commands, errors, bytes in, bytes out, processor time."""
         node, used = self._node, usage(self._env)
         return (
-            node.rows.total_calls(),
+            node.commands.total_calls(),
             sum(node.errors.values()),
             node.traffic.received_bytes,
             node.traffic.sent_bytes,

@@ -194,7 +194,7 @@ class RespConnection(Connection):
                     # This stalls the connection if the transport is full.
                     self.flush()
             # HOT: the clock is read after each command that may be slow, but rarely after others.
-            may_be_slow = session.last_row is None or not session.last_row.fast
+            may_be_slow = session.last_command is None or not session.last_command.fast
             if (may_be_slow or not at & _UNTIMED) and at < count and self._is_turn_over():
                 break
         if at < count and not self.stalled:

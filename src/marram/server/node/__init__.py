@@ -23,7 +23,7 @@ Each of these imports only from those below it:
     settings.py         the node's options
     work.py             a queue of blocking jobs for a background thread
     access/             passwords and rights
-    rows.py             each command's row at run time, with its counters
+    command_table.py    each command's entry at run time, with its counters
     deferred.py         a reply that comes later
     loop.py             what the node needs from an event loop
 """

@@ -34,9 +34,9 @@ from marram.commands.spec import CommandError
 from marram.foundation.arguments import LOCK_WAIT_S, WRITE_LOCKED
 from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import ErrorReply, Reply
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.deferred import Deferred
 from marram.server.node.loop import Loop, Timer
-from marram.server.node.rows import Row
 from marram.server.node.session import Session
 
 # This command is never paused, or CLIENT PAUSE ALL could not be ended.
@@ -70,8 +70,8 @@ class Clients:
         resume: Resume,
         settle: Settle,
         on_change: Callable[[], None],
-        may_write: Callable[[Row, list[bytes]], bool],
-        refuse: Callable[[Session, Row, str], ErrorReply],
+        may_write: Callable[[CommandEntry, list[bytes]], bool],
+        refuse: Callable[[Session, CommandEntry, str], ErrorReply],
     ) -> None:
         """on_change: called when `paused` may have changed. may_write: whether a call may write.
 
@@ -97,13 +97,13 @@ class Clients:
         self._stalled = False
         self._is_leaderless = False
         self.is_loading = False
-        self.is_moving: Callable[[Session, Row, list[bytes]], bool] | None = None
+        self.is_moving: Callable[[Session, CommandEntry, list[bytes]], bool] | None = None
         """Whether a command must wait for a slot move to end. None while no slots are moving."""
         self._is_paused = False
         self._pause_ends_ns = 0
         self._pause_writes_only = False
         self._timer: Timer | None = None
-        self._held: dict[Deferred, tuple[Session, Row, list[bytes]]] = {}
+        self._held: dict[Deferred, tuple[Session, CommandEntry, list[bytes]]] = {}
         self._releasing = False
         # Each held command stops waiting for the write lock at its deadline. One timer serves all
         # of the deadlines.
@@ -245,31 +245,31 @@ class Clients:
         """Return how many seconds the write lock has been held; 0 if it is free."""
         return (self._env.monotonic_ns() - self._locked_ns) / 1e9 if self.lock_holder else 0
 
-    def holds(self, session: Session, row: Row, args: list[bytes]) -> bool:
+    def holds(self, session: Session, entry: CommandEntry, args: list[bytes]) -> bool:
         """Whether a command has to wait."""
-        if self.is_moving is not None and self.is_moving(session, row, args):
+        if self.is_moving is not None and self.is_moving(session, entry, args):
             return True
-        if self._is_locked_out(session, row, args):
+        if self._is_locked_out(session, entry, args):
             return True
-        if self._is_paused and row.name != _UNPAUSE:
-            if not self._pause_writes_only or self._may_write(row, args):
+        if self._is_paused and entry.name != _UNPAUSE:
+            if not self._pause_writes_only or self._may_write(entry, args):
                 return True
-            if row.name == "exec" and any(starmap(self._may_write, session.queue or ())):
+            if entry.name == "exec" and any(starmap(self._may_write, session.queue or ())):
                 return True
-        if self.is_loading and reads_keys(row, session.queue or ()):
+        if self.is_loading and reads_keys(entry, session.queue or ()):
             return True
         if self._is_leaderless:
-            needs_leader = reads_keys(row) or row.may_write or row.name in CHANGE_USERS
-            if row.name == "exec" or (session.queue is None and needs_leader):
+            needs_leader = reads_keys(entry) or entry.may_write or entry.name in CHANGE_USERS
+            if entry.name == "exec" or (session.queue is None and needs_leader):
                 return True
         if self._stalled:
-            if row.name == "exec":
+            if entry.name == "exec":
                 return any(r.writes for r, _ in session.queue or ())
             # Inside MULTI the command is only queued, so it need not wait.
-            return row.writes and session.queue is None
+            return entry.writes and session.queue is None
         return False
 
-    def hold(self, session: Session, row: Row, args: list[bytes]) -> Deferred:
+    def hold(self, session: Session, entry: CommandEntry, args: list[bytes]) -> Deferred:
         """Keep a command until no condition holds it back; return its deferred reply."""
         deferred = session.blocked = Deferred()
 
@@ -278,10 +278,10 @@ class Clients:
             self._lock_deadlines.pop(deferred, None)
 
         deferred.on_done(over)
-        self._held[deferred] = session, row, args
-        if self._is_locked_out(session, row, args):
+        self._held[deferred] = session, entry, args
+        if self._is_locked_out(session, entry, args):
             since_ns = self._waited_since_ns.get(session) or self._env.monotonic_ns()
-            until_ns = since_ns + int(_lock_wait_s(row, args) * 1e9)
+            until_ns = since_ns + int(_lock_wait_s(entry, args) * 1e9)
             self._lock_deadlines[deferred] = until_ns
             if self._lock_timer is None or until_ns < self._lock_timer_ns:
                 self._arm_lock_timer(until_ns)
@@ -295,7 +295,7 @@ class Clients:
 
     def _release(self) -> None:
         was_passing, self._is_passing_lock, self._releasing = self._is_passing_lock, False, False
-        for deferred, (session, row, args) in list(self._held.items()):
+        for deferred, (session, entry, args) in list(self._held.items()):
             if session.id not in self._sessions:
                 self._held.pop(deferred, None)
             elif self.lock_holder is not None and deferred in self._lock_deadlines:
@@ -305,27 +305,27 @@ class Clients:
             # is_connected() catches a disconnect that the loop has not reported yet.
             elif (
                 deferred in self._held
-                and not self.holds(session, row, args)
+                and not self.holds(session, entry, args)
                 # SNAPSHOT LOCK changes no data, so it is harmless after a disconnect.
-                and (row.name == _LOCK or session.is_connected())
+                and (entry.name == _LOCK or session.is_connected())
             ):
                 del self._held[deferred]
                 self._resume(session, args, deferred)
         if was_passing and self.lock_holder is None:
             self._on_change()
 
-    def _is_locked_out(self, session: Session, row: Row, args: list[bytes]) -> bool:
+    def _is_locked_out(self, session: Session, entry: CommandEntry, args: list[bytes]) -> bool:
         if session is self.lock_holder or (self.lock_holder is None and not self._is_passing_lock):
             return False
-        if row.name == "pexpire" and _is_renewal(session, args):
+        if entry.name == "pexpire" and _is_renewal(session, args):
             return False
-        if row.name == "exec":
+        if entry.name == "exec":
             return any(starmap(self._writes, session.queue or ()))
         # Inside MULTI the command is only queued, so it need not wait.
-        return session.queue is None and self._writes(row, args)
+        return session.queue is None and self._writes(entry, args)
 
-    def _writes(self, row: Row, args: list[bytes]) -> bool:
-        return self._may_write(row, args) if row.is_script else row.writes
+    def _writes(self, entry: CommandEntry, args: list[bytes]) -> bool:
+        return self._may_write(entry, args) if entry.is_script else entry.writes
 
     def _arm_lock_timer(self, until_ns: int) -> None:
         if self._lock_timer is not None:
@@ -340,9 +340,9 @@ class Clients:
             if until_ns <= now_ns:
                 self._lock_deadlines.pop(deferred, None)
                 if deferred in self._held:
-                    session, row, args = self._held.pop(deferred)
-                    self._waited_since_ns[session] = until_ns - int(_lock_wait_s(row, args) * 1e9)
-                    self._settle(deferred, self._refuse(session, row, f"LOCKED {WRITE_LOCKED}"))
+                    session, entry, args = self._held.pop(deferred)
+                    self._waited_since_ns[session] = until_ns - int(_lock_wait_s(entry, args) * 1e9)
+                    self._settle(deferred, self._refuse(session, entry, f"LOCKED {WRITE_LOCKED}"))
         # Clear the start times after the listeners have resumed these pipelines, and before they
         # parse new requests.
         self._loop.call_soon_threadsafe(self._waited_since_ns.clear)
@@ -364,11 +364,11 @@ class Clients:
             self.unpause()
 
 
-def reads_keys(row: Row, queue: Iterable[tuple[Row, list[bytes]]] = ()) -> bool:
+def reads_keys(entry: CommandEntry, queue: Iterable[tuple[CommandEntry, list[bytes]]] = ()) -> bool:
     """Whether a command uses the map. queue: the commands that an EXEC would run."""
-    if row.name == "exec":
+    if entry.name == "exec":
         return any(reads_keys(queued) for queued, _ in queue)
-    return row.reveals or row.name in ("cluster|countkeysinslot", "cluster|getkeysinslot")
+    return entry.reveals or entry.name in ("cluster|countkeysinslot", "cluster|getkeysinslot")
 
 
 def _is_renewal(session: Session, args: list[bytes]) -> bool:
@@ -381,17 +381,17 @@ def _is_renewal(session: Session, args: list[bytes]) -> bool:
     return is_own and args[3:] == [b"XX"] and not args[2].startswith((b"0", b"-"))
 
 
-def _lock_wait_s(row: Row, args: list[bytes]) -> float:
+def _lock_wait_s(entry: CommandEntry, args: list[bytes]) -> float:
     """Return how long a write waits for the write lock."""
     timeout_ms = None
     try:
-        if row.name == "commitif":
+        if entry.name == "commitif":
             timeout_ms = timeout_of(args)
-        elif row.name == "incrat":
+        elif entry.name == "incrat":
             timeout_ms = lock_timeout(args[8:])
-        elif row.name == "step":
+        elif entry.name == "step":
             timeout_ms = _STEP_WAIT_MS
-        elif row.name == _LOCK:
+        elif entry.name == _LOCK:
             timeout_ms = lock_options(args)[0]
     except CommandError:
         # The command has no timeout, or a malformed one that its handler will report.

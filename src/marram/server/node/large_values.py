@@ -29,11 +29,11 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.native.freeing import BACKLOG
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.node.clients import NOT_RUN, Resume
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.features.tracking import Tracking
 from marram.server.node.features.watches import KeyId
 from marram.server.node.key_slots import OWN_CLIENT
-from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.node.state import NodeState
 from marram.server.node.work import Work
@@ -97,7 +97,7 @@ class LargeValues:
         self._is_freeing = False
 
     def postpone(
-        self, session: Session, row: Row, args: list[bytes], found: Postponed
+        self, session: Session, entry: CommandEntry, args: list[bytes], found: Postponed
     ) -> Answer | Batch | AtOnce:
         """Return a Deferred for a command; or the reply or batch that was made for it; or AT_ONCE.
 
@@ -122,7 +122,7 @@ class LargeValues:
         )
         work = partial(found.work, self._node.env.pause)
         if found.entry is not None:
-            self._make_reply(command, work, [job[1]] if row.writes else [])
+            self._make_reply(command, work, [job[1]] if entry.writes else [])
         elif job in self._loading:
             self._loading[job].append(command)
         else:
@@ -130,7 +130,7 @@ class LargeValues:
             worker = self._counts if found.job == "count" else self._loads
             worker.do(work, partial(self._loaded, job))
         # The call is counted when the command runs again.
-        row.calls -= 1
+        entry.calls -= 1
         return command.deferred
 
     def count_beforehand(self, reader: KeyspaceReader, keyspace: int) -> None:
@@ -144,14 +144,14 @@ class LargeValues:
         if store.served is None and count_at_once(store, counted) is None:
             reader.postpone("count", keyspace, work)
 
-    def holds(self, session: Session, row: Row, args: list[bytes]) -> bool:
+    def holds(self, session: Session, entry: CommandEntry, args: list[bytes]) -> bool:
         """Whether a command has to wait, because it may change a key that is `moving`."""
         if not self.moving:
             return False
         if session.queue is None:
-            commands = [(row, args)]
+            commands = [(entry, args)]
         else:
-            commands = session.queue if row.name == "exec" else []
+            commands = session.queue if entry.name == "exec" else []
         return any(
             (session.keyspace, words[at]) in self.moving
             for each, words in commands

@@ -1,5 +1,5 @@
 cimport cython
-from marram.server.node.rows cimport Row
+from marram.server.node.command_table cimport CommandEntry
 from marram.server.node.runner cimport Runner
 from marram.server.node.session cimport Session
 from marram.server.node.units.transactions cimport Transactions
@@ -21,17 +21,17 @@ cdef class Pipeline(Runner):
     cdef readonly object libraries
     cdef readonly object upkeep
 
-    @cython.locals(row=Row)
+    @cython.locals(entry=CommandEntry)
     cpdef execute(self, Session session, list args)
 
-    cdef bint _takes_fast_path(self, Session session, Row row, list args) except -1
+    cdef bint _takes_fast_path(self, Session session, CommandEntry entry, list args) except -1
 
-    @cython.locals(row=Row)
+    @cython.locals(entry=CommandEntry)
     cdef _attempt(self, Session session, list args)
 
-    cdef bint _is_held(self, Session session, Row row, list args) except -1
+    cdef bint _is_held(self, Session session, CommandEntry entry, list args) except -1
 
     @cython.locals(may_refuse=bint, room=Room)
-    cdef _check(self, Session session, Row row, list args)
+    cdef _check(self, Session session, CommandEntry entry, list args)
 
-    cdef _reject(self, Session session, Row row, refusal)
+    cdef _reject(self, Session session, CommandEntry entry, refusal)

@@ -9,7 +9,7 @@ once, and then execute() for each command:
 
 A command takes these steps, which _attempt() lists:
 
-    1  find the command's row
+    1  find the command's entry
     2  check, in Redis's order: the arity is right, the session is logged in, MULTI and the ACL
        allow it, no script is busy, this node serves its slot, the store accepts writes, subscriber
        mode allows it, and its keys and elements are valid
@@ -45,6 +45,12 @@ from marram.errors import Error
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.protocol.replies import NO_REPLY, ErrorReply, Reply
 from marram.server.node.clients import CHANGE_USERS, reads_keys
+from marram.server.node.command_table import (
+    CommandEntry,
+    unknown_command,
+    unknown_subcommand,
+    wrong_arity,
+)
 from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.features.feeds import Feeds
 from marram.server.node.features.logins import Logins
@@ -54,7 +60,6 @@ from marram.server.node.features.users import no_permission
 from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.maintenance.upkeep import Upkeep
 from marram.server.node.pubsub import Channels
-from marram.server.node.rows import Row, unknown_command, unknown_subcommand, wrong_arity
 from marram.server.node.runner import Runner
 from marram.server.node.session import AckRequest, Push, Session
 from marram.server.node.state import CLOSED, OUT_OF_MEMORY
@@ -168,10 +173,10 @@ class Pipeline(Runner):
 
         A Deferred that it returns is not done yet.
         """
-        row = self._spellings.get(args[0])
-        if row is not None and self._takes_fast_path(session, row, args):
+        entry = self._spellings.get(args[0])
+        if entry is not None and self._takes_fast_path(session, entry, args):
             self.reply_position, self.session = 0, session
-            reply = self.run(session, row, args)
+            reply = self.run(session, entry, args)
             session.depends_on = max(session.depends_on, self.reply_position)
             if self.is_observed and self.waiting.ready:
                 self.waiting.serve()
@@ -186,24 +191,24 @@ class Pipeline(Runner):
             reply = reply.reply
         return NO_REPLY if session.is_silent else reply
 
-    def _takes_fast_path(self, session: Session, row: Row, args: list[bytes]) -> bool:
+    def _takes_fast_path(self, session: Session, entry: CommandEntry, args: list[bytes]) -> bool:
         """Whether no check could refuse this command, and nothing holds it back."""
-        if session.needs_checks or self.needs_checks or not row.least <= len(args) <= row.most:
+        if session.needs_checks or self.needs_checks or not entry.least <= len(args) <= entry.most:
             return False
-        if not row.fast_path:
-            return row.is_script and self.served is None
+        if not entry.fast_path:
+            return entry.is_script and self.served is None
         # Check for a failure here: another thread can make the store fail at any time, so
         # `needs_checks` may not show it yet.
-        if row.writes and self._writer.group_commit.failure is not None:
+        if entry.writes and self._writer.group_commit.failure is not None:
             return False
         # Check the size limit too, because `needs_checks` does not follow the store's size between
         # two ticks.
-        if row.adds and self._writer.room.max_bytes and not self._writer.room.has_credit():
+        if entry.adds and self._writer.room.max_bytes and not self._writer.room.has_credit():
             return False
-        if self._check_values and row.adds and self._check_elements(row, args) is not None:
+        if self._check_values and entry.adds and self._check_elements(entry, args) is not None:
             return False
-        if row.many_keys:
-            return self.served is None and self.check_keys(row, args) is None
+        if entry.many_keys:
+            return self.served is None and self.check_keys(entry, args) is None
         return 0 < len(args[1]) <= self._max_key_bytes and (
             self.served is None or (session.keyspace == 0 and self.served[slot_of(args[1])] > 0)
         )
@@ -212,7 +217,7 @@ class Pipeline(Runner):
 
     def _begin_request(self, session: Session, args: list[bytes]) -> None:
         """Apply a preceding ACKS, CLIENT CACHING or CLIENT REPLY SKIP to this request."""
-        row = self.find(args)
+        entry = self.find(args)
         name = args[0].lower().decode("latin-1")
         if session.queue is not None:
             # Inside MULTI, the modifiers apply to the whole transaction, so EXEC takes them.
@@ -222,79 +227,80 @@ class Pipeline(Runner):
             )
             session.begin_request(name == "exec" and writes, name in ("exec", "discard"))
         else:
-            writes = row is not None and self._may_change(session, row, args)
+            writes = entry is not None and self._may_change(session, entry, args)
             session.begin_request(writes, name not in ("client", "multi"))
 
-    def _may_change(self, session: Session, row: Row, args: list[bytes]) -> bool:
+    def _may_change(self, session: Session, entry: CommandEntry, args: list[bytes]) -> bool:
         """Like is_write(), but a script counts too, unless it only reads."""
-        if row.is_script and len(args) > 1:
-            return self._may_write(row, args)
-        return self.is_write(session, row)
+        if entry.is_script and len(args) > 1:
+            return self._may_write(entry, args)
+        return self.is_write(session, entry)
 
-    def _may_write(self, row: Row, args: list[bytes]) -> bool:
+    def _may_write(self, entry: CommandEntry, args: list[bytes]) -> bool:
         """Whether a call may write. A script or function with the flag no-writes does not."""
-        if row.name in CHANGE_USERS:
+        if entry.name in CHANGE_USERS:
             return not self.settings.users_file
-        if not (row.is_script and row.may_write):
-            return row.may_write
-        if row.name == "fcall":
+        if not (entry.is_script and entry.may_write):
+            return entry.may_write
+        if entry.name == "fcall":
             return not self.libraries.only_reads(args[1])
-        return not self.scripts.only_reads(args[1], is_text=row.name == "eval")
+        return not self.scripts.only_reads(args[1], is_text=entry.name == "eval")
 
     def _attempt(self, session: Session, args: list[bytes]) -> Answer:
         """Run a request, or run it again after a wait (rule modifiers-stay-with-the-request)."""
         self.reply_position, self.session = 0, session
-        row = self.find(args)
-        if row is None:
+        entry = self.find(args)
+        if entry is None:
             reply: Answer = self._unknown(session, args)
-        elif (refusal := self._check(session, row, args)) is not None:
-            reply = self._reject(session, row, refusal)
-        elif row.control and row.name == "forwarded":
+        elif (refusal := self._check(session, entry, args)) is not None:
+            reply = self._reject(session, entry, refusal)
+        elif entry.control and entry.name == "forwarded":
             # Only the command inside it is held, counted and shown, and may block the session.
-            reply = row.run(self._context, args)
-        elif self._is_held(session, row, args):
-            reply = self.clients.hold(session, row, args)
-        elif session.queue is not None and not row.run_in_multi:
-            reply = self.transactions.enqueue(session, row, args)
+            reply = entry.run(self._context, args)
+        elif self._is_held(session, entry, args):
+            reply = self.clients.hold(session, entry, args)
+        elif session.queue is not None and not entry.run_in_multi:
+            reply = self.transactions.enqueue(session, entry, args)
         elif session.has_modifiers and session.request.acks is not None:
-            reply = self._run_with_acks(session, row, args)
+            reply = self._run_with_acks(session, entry, args)
         else:
-            reply = self.run(session, row, args)
-        if type(reply) is ErrorReply and row is not None:
-            self._stop_writes_behind(session, row, reply)
+            reply = self.run(session, entry, args)
+        if type(reply) is ErrorReply and entry is not None:
+            self._stop_writes_behind(session, entry, reply)
         session.depends_on = max(session.depends_on, self.reply_position)
         if self.waiting.ready:
             self.waiting.serve()
         return reply
 
-    def _stop_writes_behind(self, session: Session, row: Row, error: ErrorReply) -> None:
+    def _stop_writes_behind(self, session: Session, entry: CommandEntry, error: ErrorReply) -> None:
         """If the failed command is ACKS or MULTI, keep its writes from running without it."""
         if session.queue is not None or not session.authenticated:
             return
-        if row.name == "acks":
+        if entry.name == "acks":
             refusal = f"{error.text}; a write does not run after a refused ACKS"
             session.modify_next(
                 session.next_request._replace(acks=AckRequest(0, False, 0, refusal))
             )
-        elif row.name == "multi" and error.code == "NOPERM":
+        elif entry.name == "multi" and error.code == "NOPERM":
             session.begin_multi()
             session.queue_refused = True
             # A client may send no EXEC after this error, and put the connection back into its pool.
             self.loop.call_later(_REFUSED_MULTI_S, partial(_close_if_in, session, session.queue))
 
-    def _is_held(self, session: Session, row: Row, args: list[bytes]) -> bool:
+    def _is_held(self, session: Session, entry: CommandEntry, args: list[bytes]) -> bool:
         """Whether a command must wait: for a pause, a leader, or work on a large collection."""
         return (self.needs_checks or self.served is not None) and (
-            self.clients.holds(session, row, args) or self.large_values.holds(session, row, args)
+            self.clients.holds(session, entry, args)
+            or self.large_values.holds(session, entry, args)
         )
 
-    def _run_with_acks(self, session: Session, row: Row, args: list[bytes]) -> Answer:
+    def _run_with_acks(self, session: Session, entry: CommandEntry, args: list[bytes]) -> Answer:
         last, acks = self.store.last, session.request.acks
         if acks is not None and acks.refusal:
-            return self._reject(session, row, acks.refusal)
+            return self._reject(session, entry, acks.refusal)
         try:
             with self.role.level_of(session):
-                reply = self.run(session, row, args)
+                reply = self.run(session, entry, args)
                 could_write = not (self.role.write_refusal or isinstance(reply, ErrorReply))
                 if could_write and self.store.last == last and not isinstance(reply, Deferred):
                     # The command changed nothing, but it may be the retry of a write that no
@@ -303,29 +309,29 @@ class Pipeline(Runner):
                     self.append(session, [])
                 return reply
         except CommandError as error:
-            return self._reject(session, row, str(error))
+            return self._reject(session, entry, str(error))
         except Error as error:
-            return self._reject(session, row, self.refusal(error))
+            return self._reject(session, entry, self.refusal(error))
 
-    def _check(self, session: Session, row: Row, args: list[bytes]) -> str | None:
+    def _check(self, session: Session, entry: CommandEntry, args: list[bytes]) -> str | None:
         """Return the error that refuses a command, or None. The checks are in Redis's order."""
-        if not row.least <= len(args) <= row.most:
-            return wrong_arity(row.name)
+        if not entry.least <= len(args) <= entry.most:
+            return wrong_arity(entry.name)
         if self.closed:
             return CLOSED
-        if row.name == "debug" and not self.settings.debug_commands:
+        if entry.name == "debug" and not self.settings.debug_commands:
             return _DEBUG_OFF
-        if not session.authenticated and not row.no_auth:
+        if not session.authenticated and not entry.no_auth:
             return _NOAUTH
-        if session.queue is not None and row.no_multi:
+        if session.queue is not None and entry.no_multi:
             return _NOT_IN_MULTI
         if not session.user.is_free:
-            denied = session.user.denies(row.command, args)
-            if denied is not None and not _is_for_routing(session, row):
-                session.last_row = row
+            denied = session.user.denies(entry.command, args)
+            if denied is not None and not _is_for_routing(session, entry):
+                session.last_command = entry
                 self.users.note(session, denied, session.user.name)
                 return no_permission(denied)
-            if session.queue_refused and not row.run_in_multi and self._lacks_multi(session):
+            if session.queue_refused and not entry.run_in_multi and self._lacks_multi(session):
                 return _IN_REFUSED_MULTI
         # HOT: a server that works, and the leader of the only shard, skip _check_node().
         may_refuse = (
@@ -334,57 +340,61 @@ class Pipeline(Runner):
             or self.role.write_refusal
             or self._writer.group_commit.failure is not None
         )
-        if may_refuse and (refusal := self._check_node(session, row, args)):
+        if may_refuse and (refusal := self._check_node(session, entry, args)):
             return refusal
         room = self._writer.room
-        if room.max_bytes and self._denies_oom(session, row) and room.is_stuck(self.store.engine):
+        if room.max_bytes and self._denies_oom(session, entry) and room.is_stuck(self.store.engine):
             return OUT_OF_MEMORY
-        if session.in_subscriber_mode and not row.subscriber_mode:
-            return _SUBSCRIBED.format(row.name)
-        if self._check_values and row.adds:
-            return self.check_keys(row, args) or self._check_elements(row, args)
-        return self.check_keys(row, args)
+        if session.in_subscriber_mode and not entry.subscriber_mode:
+            return _SUBSCRIBED.format(entry.name)
+        if self._check_values and entry.adds:
+            return self.check_keys(entry, args) or self._check_elements(entry, args)
+        return self.check_keys(entry, args)
 
     def _lacks_multi(self, session: Session) -> bool:
-        multi = self.rows.lookup(b"multi")
+        multi = self.commands.lookup(b"multi")
         return multi is not None and session.user.denies(multi, [b"multi"]) is not None
 
-    def _check_node(self, session: Session, row: Row, args: list[bytes]) -> str:
+    def _check_node(self, session: Session, entry: CommandEntry, args: list[bytes]) -> str:
         """Return why the node's role or state refuses a command; "" if it does not."""
-        if self.scripts.is_busy and not _runs_during_script(row, args):
+        if self.scripts.is_busy and not _runs_during_script(entry, args):
             return self.scripts.busy_refusal
         is_routed = self.is_member or self.needs_checks
-        refusal = self.role.redirect(session, row, args) if is_routed else ""
+        refusal = self.role.redirect(session, entry, args) if is_routed else ""
         failure = self.store.failure
-        if failure is not None and self.is_write(session, row) and not refusal.startswith("MOVED"):
+        if (
+            failure is not None
+            and self.is_write(session, entry)
+            and not refusal.startswith("MOVED")
+        ):
             return f"MISCONF the store failed and must be reopened: {failure}"
         if refusal or self.clients.is_leaderless:
             return refusal
-        if self.role.write_refusal and self.is_write(session, row):
+        if self.role.write_refusal and self.is_write(session, entry):
             return self.role.write_refusal
-        is_refused = self.role.read_refusal and reads_keys(row, session.queue or ())
+        is_refused = self.role.read_refusal and reads_keys(entry, session.queue or ())
         return self.role.read_refusal if is_refused else ""
 
-    def _check_elements(self, row: Row, args: list[bytes]) -> str | None:
+    def _check_elements(self, entry: CommandEntry, args: list[bytes]) -> str | None:
         """Return why a collection element is too long, or None.
 
         A string's final size is known only after its handler has run, so runner.py checks that.
         """
         limit = self.store.options.max_value_bytes
         if max(map(len, args)) > limit and any(
-            len(element) > limit for element in row.command.added_elements(args)
+            len(element) > limit for element in entry.command.added_elements(args)
         ):
             return f"ERR value is longer than {limit} bytes"
         return None
 
-    def _denies_oom(self, session: Session, row: Row) -> bool:
+    def _denies_oom(self, session: Session, entry: CommandEntry) -> bool:
         """Whether Redis's clients expect OOM above the memory limit, even if nothing would grow.
 
         Any other command runs, and the store judges its batch (rule freeing-has-room).
         """
-        if row.name == "exec":
+        if entry.name == "exec":
             return any(queued.adds for queued, _ in session.queue or ())
-        return row.adds and row.command.support is not Support.OWN
+        return entry.adds and entry.command.support is not Support.OWN
 
     def _unknown(self, session: Session, args: list[bytes]) -> Reply:
         if args[0].lower() in _FROM_BROWSERS:
@@ -393,16 +403,16 @@ class Pipeline(Runner):
             )
             session.close()
             return NO_REPLY
-        if (container := self.rows.find(args[0])) is not None:
+        if (container := self.commands.find(args[0])) is not None:
             return self._reject(session, container, unknown_subcommand(args))
         return self._reject(session, None, unknown_command(args))
 
-    def _reject(self, session: Session, row: Row | None, refusal: str) -> ErrorReply:
+    def _reject(self, session: Session, entry: CommandEntry | None, refusal: str) -> ErrorReply:
         """Refuse a command without running it. Inside MULTI, this makes EXEC fail."""
         self.reply_position = 0
-        if row is not None:
-            row.rejected += 1
-        if row is not None and row.name == "exec":
+        if entry is not None:
+            entry.rejected += 1
+        if entry is not None and entry.name == "exec":
             self.transactions.forget(session)
             if not refusal.startswith(_REDIRECTS):
                 refusal = exec_abort(refusal)
@@ -410,9 +420,9 @@ class Pipeline(Runner):
             session.queue_refused = True
         return self._error(refusal)
 
-    def refuse_command(self, session: Session, row: Row, refusal: str) -> ErrorReply:
+    def refuse_command(self, session: Session, entry: CommandEntry, refusal: str) -> ErrorReply:
         """Refuse a command without running it. _reject() for uncompiled callers."""
-        return self._reject(session, row, refusal)
+        return self._reject(session, entry, refusal)
 
     def _silenced(self, session: Session, reply: Deferred) -> Deferred:
         """Drop a deferred reply when it comes, if CLIENT REPLY OFF or SKIP asks for that."""
@@ -436,7 +446,7 @@ class Pipeline(Runner):
 
     def roles_changed(self) -> None:
         """Called when the node's role changes whether it refuses reads or writes."""
-        self.rows.guard_writes(bool(self.role.write_refusal))
+        self.commands.guard_writes(bool(self.role.write_refusal))
         if self.role.write_refusal:
             self.waiting.end_writers()
         self._update_needs_checks()
@@ -469,16 +479,16 @@ class Pipeline(Runner):
         )
 
 
-def _is_for_routing(session: Session, row: Row) -> bool:
+def _is_for_routing(session: Session, entry: CommandEntry) -> bool:
     """Whether marram's own client needs a command for any user, as when a node forwards."""
-    return row.name in _ROUTING and session.lib_name == OWN_CLIENT
+    return entry.name in _ROUTING and session.lib_name == OWN_CLIENT
 
 
-def _runs_during_script(row: Row, args: list[bytes]) -> bool:
+def _runs_during_script(entry: CommandEntry, args: list[bytes]) -> bool:
     """Whether a command may run while a script is busy."""
-    if row.name == "shutdown":
+    if entry.name == "shutdown":
         return [word.upper() for word in args[1:]] == [b"NOSAVE"]
-    return "allow_busy" in row.command.flags
+    return "allow_busy" in entry.command.flags
 
 
 def _close_if_in(session: Session, queue: object) -> None:

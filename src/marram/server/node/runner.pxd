@@ -2,7 +2,7 @@ cimport cython
 from marram.foundation.coding.batch cimport Batch
 from marram.server.node.features.blocked cimport BlockedCommands
 from marram.server.node.features.watches cimport Watches
-from marram.server.node.rows cimport Row
+from marram.server.node.command_table cimport CommandEntry
 from marram.server.node.session cimport Session
 from marram.server.node.state cimport Execution, NodeState
 from marram.storage.store.clock cimport ask
@@ -33,16 +33,16 @@ cdef class Runner(NodeState):
     cdef bint _time_all
     cdef long long _long_us
 
-    cpdef run_queued(self, Session session, Row row, list args)
+    cpdef run_queued(self, Session session, CommandEntry entry, list args)
 
     @cython.locals(reader=KeyspaceReader, started_ns="long long")
-    cpdef run(self, Session session, Row row, list args)
+    cpdef run(self, Session session, CommandEntry entry, list args)
 
-    cdef _write_result(self, KeyspaceReader reader, Row row, list args, Batch batch)
-    cdef _failed(self, Row row, KeyspaceReader reader, error)
+    cdef _write_result(self, KeyspaceReader reader, CommandEntry entry, list args, Batch batch)
+    cdef _failed(self, CommandEntry entry, KeyspaceReader reader, error)
 
     @cython.locals(elapsed_us="long long")
-    cdef _measure(self, Session session, Row row, list args, long long started_ns)
+    cdef _measure(self, Session session, CommandEntry entry, list args, long long started_ns)
 
     cdef _write(self, KeyspaceReader reader, Batch batch)
     cdef _delete_expired(self, KeyspaceReader reader)

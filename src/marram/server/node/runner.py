@@ -25,6 +25,7 @@ from marram.foundation.coding.batch import PATCH, PUT, Batch, Change, changes_of
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import ErrorReply, Reply
+from marram.server.node.command_table import CommandEntry, CommandTable
 from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.features.blocked import BlockedCommands
 from marram.server.node.features.notifications import Notices
@@ -36,7 +37,6 @@ from marram.server.node.loop import Loop
 from marram.server.node.reports.latency import Latency
 from marram.server.node.reports.monitor import Monitors
 from marram.server.node.reports.slowlog import SlowLog
-from marram.server.node.rows import Row, Rows
 from marram.server.node.session import Session
 from marram.server.node.settings import Settings
 from marram.server.node.state import NodeState
@@ -62,8 +62,10 @@ class Runner(NodeState):
     # The first argument of control handlers (control/context.py). This class only passes it on.
     _context: object
 
-    def __init__(self, store: Store, settings: Settings, env: Env, loop: Loop, rows: Rows) -> None:
-        NodeState.__init__(self, store, settings, env, loop, rows)
+    def __init__(
+        self, store: Store, settings: Settings, env: Env, loop: Loop, commands: CommandTable
+    ) -> None:
+        NodeState.__init__(self, store, settings, env, loop, commands)
         self.watches: Watches = Watches()
         # HOT: run() reads these, so they are copied here.
         self._watched = self.watches.by_key
@@ -86,24 +88,24 @@ class Runner(NodeState):
 
     # -- running -----------------------------------------------------------------------------------
 
-    def run_queued(self, session: Session, row: Row, args: list[bytes]) -> Answer:
+    def run_queued(self, session: Session, entry: CommandEntry, args: list[bytes]) -> Answer:
         """Run a command from EXEC's queue, if the session's user is still allowed to."""
-        denied = None if session.user.is_free else session.user.denies(row.command, args)
+        denied = None if session.user.is_free else session.user.denies(entry.command, args)
         if denied is None:
-            return self.run(session, row, args)
-        row.rejected += 1
+            return self.run(session, entry, args)
+        entry.rejected += 1
         self.users.note(session, denied, session.user.name)
         return self._error(no_longer_permitted(denied))
 
-    def run(self, session: Session, row: Row, args: list[bytes]) -> Answer:
+    def run(self, session: Session, entry: CommandEntry, args: list[bytes]) -> Answer:
         """Call the handler of a command that passed the checks, and write its batch."""
-        row.calls += 1
-        session.last_row = row
+        entry.calls += 1
+        session.last_command = entry
         session.last_ms = self.now_ms
-        if self.is_observed and row.is_script and self.monitors.sessions:
+        if self.is_observed and entry.is_script and self.monitors.sessions:
             # Show a script to monitors now, so that it appears before the commands that it calls.
             self.monitors.show(session, args, self._clock.wall_ms())
-        started_ns = ask(self._monotonic_ns) if row.timed or self._time_all else 0
+        started_ns = ask(self._monotonic_ns) if entry.timed or self._time_all else 0
         reader = session.reader
         # HOT: this inlines reader.begin(), because the call costs 1 % of a GET.
         reader.now_ms = self.now_ms
@@ -112,93 +114,104 @@ class Runner(NodeState):
             reader.expired = []
         reply: Answer
         try:
-            if (row.control and not row.is_script) or (self.is_observed and self.notices.classes):
-                self.notices.begin(row, args)
-            if row.control:
-                reply = row.run(self._context, args)
+            if (entry.control and not entry.is_script) or (
+                self.is_observed and self.notices.classes
+            ):
+                self.notices.begin(entry, args)
+            if entry.control:
+                reply = entry.run(self._context, args)
             else:
-                made = row.run(reader, args)
+                made = entry.run(reader, args)
                 if isinstance(made, Batch):
-                    made = self._write_result(reader, row, args, made)
+                    made = self._write_result(reader, entry, args, made)
                 reply = made
-                if row.lookup and (reply is None or row.many_keys):
-                    row.count_misses(reply)
+                if entry.lookup and (reply is None or entry.many_keys):
+                    entry.count_misses(reply)
             if reader.expired:
                 self._delete_expired(reader)
             self.reply_position = max(self.reply_position, reader.reads_at)
         except Exception as error:
             # After any exception, the client must get a reply and the node must keep running.
-            reply = self._raised(session, row, args, error)
-        # Restore `last_row`, which the commands inside an EXEC or a script have overwritten.
-        if row.control:
-            session.last_row = row
+            reply = self._raised(session, entry, args, error)
+        # Restore `last_command`, which the commands inside an EXEC or a script have overwritten.
+        if entry.control:
+            session.last_command = entry
         if self.is_observed and self.tracking.by_session:
-            self.tracking.note_read(session, row, args)
+            self.tracking.note_read(session, entry, args)
         if type(reply) is Deferred:
-            self._block(session, row, args, reply, started_ns)
+            self._block(session, entry, args, reply, started_ns)
         elif started_ns:
-            self._measure(session, row, args, started_ns)
-        if self.is_observed and self.monitors.sessions and row.shown:
+            self._measure(session, entry, args, started_ns)
+        if self.is_observed and self.monitors.sessions and entry.shown:
             self.monitors.show(session, args, self._clock.wall_ms())
         return reply
 
     def _write_result(
-        self, reader: KeyspaceReader, row: Row, args: list[bytes], batch: Batch
+        self, reader: KeyspaceReader, entry: CommandEntry, args: list[bytes], batch: Batch
     ) -> Reply:
         """Write the batch that a data handler has returned, and return its reply."""
-        if not row.writes:
+        if not entry.writes:
             self._write_if_possible(reader, batch)
         elif type(batch) is not Batch or batch.changes:
             self._write(reader, batch)
-        elif row.command.touch is not None and (
+        elif entry.command.touch is not None and (
             self._watched or self.tracking.by_session or self.notices.classes
         ):
-            self._write(reader, Batch(None, [row.command.touch(reader, args)]))
+            self._write(reader, Batch(None, [entry.command.touch(reader, args)]))
         reply: Reply = batch.reply
         return reply
 
-    def _raised(self, session: Session, row: Row, args: list[bytes], error: Exception) -> Answer:
+    def _raised(
+        self, session: Session, entry: CommandEntry, args: list[bytes], error: Exception
+    ) -> Answer:
         """Handle a handler's exception: postpone the command, block it, or return an error."""
         if isinstance(error, Postponed):
-            return self._postpone(session, row, args, error)
+            return self._postpone(session, entry, args, error)
         if not isinstance(error, MustWait):
-            return self._failed(row, session.reader, error)
-        self.notices.command = row, args
+            return self._failed(entry, session.reader, error)
+        self.notices.command = entry, args
         reply: Answer = self.waiting.wait_for(*error.args)
         self.depend_on(session.reader.reads_at)
         return reply
 
-    def _postpone(self, session: Session, row: Row, args: list[bytes], found: Postponed) -> Answer:
+    def _postpone(
+        self, session: Session, entry: CommandEntry, args: list[bytes], found: Postponed
+    ) -> Answer:
         """Go on with a command that needs long work on a large collection (large_values.py)."""
         reader = session.reader
         try:
-            reply = self.large_values.postpone(session, row, args, found)
+            reply = self.large_values.postpone(session, entry, args, found)
             if isinstance(reply, AtOnce):
                 # Under the store's lock, the handler does the work itself and does not raise
                 # Postponed.
                 with self.store.lock:
                     reader.begin(self.now_ms)
-                    reply = row.run(self._context if row.control else reader, args)
+                    reply = entry.run(self._context if entry.control else reader, args)
             if isinstance(reply, Batch):
-                reply = self._write_result(reader, row, args, reply)
-            if row.lookup:
-                row.count_misses(reply)
+                reply = self._write_result(reader, entry, args, reply)
+            if entry.lookup:
+                entry.count_misses(reply)
             if reader.expired:
                 self._delete_expired(reader)
         except Exception as error:
-            return self._raised(session, row, args, error)
+            return self._raised(session, entry, args, error)
         self.depend_on(reader.reads_at)
         return reply
 
-    def _failed(self, row: Row, reader: KeyspaceReader, error: Exception) -> ErrorReply:
+    def _failed(self, entry: CommandEntry, reader: KeyspaceReader, error: Exception) -> ErrorReply:
         """Return the error reply for a handler that raised. It may reveal what the handler read."""
-        row.failed += 1
+        entry.failed += 1
         reader.expired = []
         self.depend_on(reader.reads_at)
         return self._error(self.refusal(error))
 
     def _block(
-        self, session: Session, row: Row, args: list[bytes], deferred: Deferred, started_ns: int
+        self,
+        session: Session,
+        entry: CommandEntry,
+        args: list[bytes],
+        deferred: Deferred,
+        started_ns: int,
     ) -> None:
         """Mark a session as blocked until its deferred reply is there, and count that reply."""
         session.blocked = deferred
@@ -209,23 +222,25 @@ class Runner(NodeState):
             # The command may have written only now, and a later WAIT must count that write.
             session.depends_on = max(session.depends_on, deferred.reply_position)
             if type(reply) is ErrorReply:
-                row.failed += 1
+                entry.failed += 1
                 self.count_error(reply)
             if started_ns:
-                waited_ns = 0 if row.measured_to_end else ask(self._monotonic_ns) - blocked_ns
-                self._measure(session, row, args, started_ns + waited_ns)
+                waited_ns = 0 if entry.measured_to_end else ask(self._monotonic_ns) - blocked_ns
+                self._measure(session, entry, args, started_ns + waited_ns)
 
         deferred.on_done(over)
 
-    def _measure(self, session: Session, row: Row, args: list[bytes], started_ns: int) -> None:
+    def _measure(
+        self, session: Session, entry: CommandEntry, args: list[bytes], started_ns: int
+    ) -> None:
         elapsed_us = (ask(self._monotonic_ns) - started_ns) // 1000
-        row.record(elapsed_us)
+        entry.record(elapsed_us)
         if elapsed_us < self._long_us:
             return
         time_s = self._clock.wall_ms() // 1000
-        if 0 <= self.settings.slowlog_us <= elapsed_us and row.slow_logged:
+        if 0 <= self.settings.slowlog_us <= elapsed_us and entry.slow_logged:
             self.slowlog.record(args, elapsed_us, time_s, session.address, session.name)
-        self.latency.record("fast-command" if row.fast else "command", elapsed_us // 1000, time_s)
+        self.latency.record("fast-command" if entry.fast else "command", elapsed_us // 1000, time_s)
 
     # -- writing -----------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-from marram.server.node.rows cimport Row
+from marram.server.node.command_table cimport CommandEntry
 from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 
@@ -10,7 +10,7 @@ cdef class Session:
     cdef public object close
     cdef readonly long long created_ms
     cdef public long long last_ms
-    cdef public Row last_row
+    cdef public CommandEntry last_command
     cdef public object buffers
     cdef public object on_authenticated
     cdef public object is_connected

@@ -33,8 +33,8 @@ from typing import Final, NamedTuple
 
 from marram.foundation.protocol.replies import Reply
 from marram.server.node.access.rights import User
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.deferred import Deferred
-from marram.server.node.rows import Row
 from marram.storage.engines.contract import Pin
 from marram.storage.store.commit.stuck import StuckWrites
 from marram.storage.store.keyspace_reader import KeyspaceReader
@@ -138,8 +138,8 @@ class Session:
         "is_reply_off",
         "is_silent",
         "keyspace",
+        "last_command",
         "last_ms",
-        "last_row",
         "lib_name",
         "lib_version",
         "local_address",
@@ -187,7 +187,7 @@ class Session:
         self.close: Callable[[], None] = close
         self.created_ms: int = now_ms
         self.last_ms: int = now_ms  # the time of the last command
-        self.last_row: Row | None = None
+        self.last_command: CommandEntry | None = None
         # The listener may replace the next three callbacks.
         self.buffers: Callable[[], Buffers] = Buffers
         self.on_authenticated: Callable[[], None] | None = None
@@ -215,7 +215,7 @@ class Session:
         self.watched: set[tuple[int, bytes]] = set()
         self.watched_until_ms: int = 0  # the earliest deadline that WATCH saw, or 0
         self.touched: bool = False  # a watched key was written
-        self.queue: list[tuple[Row, list[bytes]]] | None = None  # None: not in MULTI
+        self.queue: list[tuple[CommandEntry, list[bytes]]] | None = None  # None: not in MULTI
         self.queue_bytes: int = 0
         self.queue_refused: bool = False  # a command was refused in MULTI, so EXEC will fail
         self.keyspace: int = 0
@@ -338,7 +338,7 @@ class Session:
     def describe(self, now_ms: int, tracking_flags: str, redirect: int) -> str:
         """Return the session's CLIENT LIST line, as in Redis 7.4. Values marram lacks are 0."""
         unparsed, unsent = self.buffers()
-        row = self.last_row
+        entry = self.last_command
         multi = -1 if self.queue is None else len(self.queue)
         fields = {
             "id": self.id,
@@ -366,7 +366,7 @@ class Session:
             "omem": unsent,
             "tot-mem": unparsed + unsent + self.queue_bytes,
             "events": "rw" if unsent else "r",
-            "cmd": "NULL" if row is None else row.name,
+            "cmd": "NULL" if entry is None else entry.name,
             "user": self.user.name,
             "redir": redirect,
             "resp": self.protocol,

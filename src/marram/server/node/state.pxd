@@ -1,5 +1,5 @@
 cimport cython
-from marram.server.node.rows cimport Row
+from marram.server.node.command_table cimport CommandEntry
 from marram.server.node.session cimport Session
 from marram.storage.store.clock cimport StoreClock
 
@@ -21,7 +21,7 @@ cdef class NodeState:
     cdef public object settings
     cdef public object env
     cdef readonly bint closed
-    cdef readonly object rows
+    cdef readonly object commands
     cdef readonly object clients
     cdef readonly dict errors
     cdef readonly tuple disk_refusal
@@ -37,10 +37,10 @@ cdef class NodeState:
     cpdef begin_turn(self)
     cpdef select(self, Session session, Py_ssize_t keyspace)
 
-    @cython.locals(row=Row)
-    cpdef Row find(self, list args)
+    @cython.locals(entry=CommandEntry)
+    cpdef CommandEntry find(self, list args)
 
-    cpdef check_keys(self, Row row, list args)
+    cpdef check_keys(self, CommandEntry entry, list args)
 
     @cython.locals(arg=bytes)
     cdef bint _has_invalid_key_length(self, list args) except -1

@@ -29,10 +29,10 @@ from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.node.access.rights import User
 from marram.server.node.clients import CHANGE_USERS, Clients
+from marram.server.node.command_table import CommandEntry, CommandTable
 from marram.server.node.deferred import Deferred
 from marram.server.node.loop import Loop
 from marram.server.node.pubsub import Channels
-from marram.server.node.rows import Row, Rows
 from marram.server.node.session import Session, own_session
 from marram.server.node.settings import Settings
 from marram.storage.store.room.policy import LimitReached
@@ -75,10 +75,10 @@ class NodeRole(Protocol):
     def shows_cluster(self, session: Session) -> bool:
         """Whether a client sees a node of Redis Cluster, with its slot map and its redirects."""
 
-    def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
+    def redirect(self, session: Session, entry: CommandEntry, args: list[bytes]) -> str:
         """The error that sends a command to another node of the cluster; "" if it may run here."""
 
-    def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:
+    def uses_foreign_key(self, entry: CommandEntry, args: list[bytes]) -> bool:
         """Whether a command in a script uses a key of another shard."""
 
     def level_of(self, session: Session) -> AbstractContextManager[None]:
@@ -131,12 +131,14 @@ class NodeState:
     clients: Clients
     role: NodeRole
 
-    def __init__(self, store: Store, settings: Settings, env: Env, loop: Loop, rows: Rows) -> None:
+    def __init__(
+        self, store: Store, settings: Settings, env: Env, loop: Loop, commands: CommandTable
+    ) -> None:
         self.store: Store = store
         self.settings: Settings = settings
         self.env: Env = env
         self.loop: Loop = loop
-        self.rows: Rows = rows
+        self.commands: CommandTable = commands
         self._readers = [store.reader(keyspace) for keyspace in range(KEYSPACES)]
         # This session is a placeholder until the first command runs.
         self.session = own_session("", self._readers[0], User(""))
@@ -152,7 +154,7 @@ class NodeState:
         # HOT: every command reads these, so they are copied here.
         self._max_key_bytes = store.options.max_key_bytes
         self._clock = store.clock
-        self._spellings = rows.spellings
+        self._spellings = commands.spellings
 
     def begin_turn(self) -> None:
         """Read the clock. Every command until the next call runs at that time."""
@@ -172,17 +174,17 @@ class NodeState:
 
     # -- commands ----------------------------------------------------------------------------------
 
-    def find(self, args: list[bytes]) -> Row | None:
-        """The row of a command, or of its subcommand; None if there is no such one."""
-        row = self._spellings.get(args[0]) or self.rows.find(args[0])
-        if row is not None and row.subs and len(args) > 1:
-            return row.subs.get(args[1].lower())
-        return row
+    def find(self, args: list[bytes]) -> CommandEntry | None:
+        """The entry of a command, or of its subcommand; None if there is no such one."""
+        entry = self._spellings.get(args[0]) or self.commands.find(args[0])
+        if entry is not None and entry.subs and len(args) > 1:
+            return entry.subs.get(args[1].lower())
+        return entry
 
-    def check_keys(self, row: Row, args: list[bytes]) -> str | None:
+    def check_keys(self, entry: CommandEntry, args: list[bytes]) -> str | None:
         """Return why a key is invalid, or None. Script keys are not checked."""
-        if row.has_keys and not row.is_script and self._has_invalid_key_length(args):
-            for index in row.command.key_indexes(args):
+        if entry.has_keys and not entry.is_script and self._has_invalid_key_length(args):
+            for index in entry.command.key_indexes(args):
                 if not 0 < len(args[index]) <= self._max_key_bytes:
                     limit = f"longer than {self._max_key_bytes} bytes"
                     return f"ERR key is {limit if args[index] else 'empty'}"
@@ -195,11 +197,11 @@ class NodeState:
                 return True
         return False
 
-    def is_write(self, session: Session, row: Row) -> bool:
+    def is_write(self, session: Session, entry: CommandEntry) -> bool:
         """Whether a command of a session may change data, which includes the stored users."""
-        if row.name == "exec":
+        if entry.name == "exec":
             return any(self.is_write(session, queued) for queued, _ in session.queue or ())
-        return row.writes or (row.name in CHANGE_USERS and not self.settings.users_file)
+        return entry.writes or (entry.name in CHANGE_USERS and not self.settings.users_file)
 
     # -- replies -----------------------------------------------------------------------------------
 

@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterator
 
 from marram.cluster.replication.acks import AckRules
 from marram.errors import InvalidArgument
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.reports.problems import Problem
-from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.raft import routing
 from marram.server.raft.figures import Figures
@@ -128,18 +128,18 @@ class MemberReplication(Replication):
         """Whether a client sees a node of Redis Cluster. marram's own clients always do."""
         return session.lib_name.startswith(OWN_CLIENT) or not self.membership.shard.hides_cluster
 
-    def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
+    def redirect(self, session: Session, entry: CommandEntry, args: list[bytes]) -> str:
         """The error that sends a command to another node of the cluster; "" if it may run here."""
-        if row.command.channels is not None and self._is_stopped:
+        if entry.command.channels is not None and self._is_stopped:
             return self.read_refusal
-        refusal = routing.refusal(self.membership, session, row, args)
+        refusal = routing.refusal(self.membership, session, entry, args)
         if refusal and self.redirects_clients and not self.membership.shard.is_divided:
             self.sentinel.refused(session)
         return refusal
 
-    def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:
+    def uses_foreign_key(self, entry: CommandEntry, args: list[bytes]) -> bool:
         """Whether a command in a script uses a key of another shard."""
-        return routing.uses_foreign_key(self.membership, row, args)
+        return routing.uses_foreign_key(self.membership, entry, args)
 
     def send_ahead(self) -> None:
         """The open commit group is about to be written: the leader sends it meanwhile."""

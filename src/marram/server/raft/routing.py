@@ -19,8 +19,8 @@ from typing import Final
 
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.env.host_port import split_address
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.key_slots import OWN_CLIENT, keys_of, slots_of_command
-from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.raft.membership import Membership
 
@@ -33,14 +33,16 @@ _TAGGED: Final = re.compile(rb"[^{]*\{[^}]+\}")
 SLOT_IN_TRANSIT: Final = "TRYAGAIN the slot is being moved to another shard"
 
 
-def refusal(membership: Membership, session: Session, row: Row, args: list[bytes]) -> str:
+def refusal(
+    membership: Membership, session: Session, entry: CommandEntry, args: list[bytes]
+) -> str:
     """Return the error that rejects or redirects a command; "" if it runs here, or has to wait."""
-    channels = row.command.channels
+    channels = entry.command.channels
     if channels is not None and channels.is_sharded and channels.is_checked:
         return _refused_channel(membership, channels.named_in(args))
-    slots, writes = slots_of_command(session, row, args)
+    slots, writes = slots_of_command(session, entry, args)
     if membership.shard.is_divided:
-        if _leaves_keyspace_0(session, row, uses_data=slots is not None):
+        if _leaves_keyspace_0(session, entry, uses_data=slots is not None):
             return ONE_KEYSPACE
         if slots is not None and len(slots) > 1 and session.lib_name != OWN_CLIENT:
             return CROSSSLOT
@@ -62,7 +64,7 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
                 if len(elsewhere) < len(slots)
                 else refusal_of_slot(membership, elsewhere[0])
             )
-        option = _cross_slot_option(row, args)
+        option = _cross_slot_option(entry, args)
         if option:
             return f"ERR {option} option of SORT denied in Cluster mode."
     if membership.leads or membership.is_seeking:
@@ -96,22 +98,22 @@ def _next_node(membership: Membership) -> bytes:
     return min(filter(membership.mesh.has, membership.roster.members.voters), default=b"")
 
 
-def uses_foreign_key(membership: Membership, row: Row, args: list[bytes]) -> bool:
+def uses_foreign_key(membership: Membership, entry: CommandEntry, args: list[bytes]) -> bool:
     """Whether a command in a script uses an undeclared key that another shard owns."""
     served = membership.shard.served
     if served is None:
         return False
-    return not all(served[slot_of(key)] for key in keys_of(row, args)) or bool(
-        _cross_slot_option(row, args)
+    return not all(served[slot_of(key)] for key in keys_of(entry, args)) or bool(
+        _cross_slot_option(entry, args)
     )
 
 
-def _leaves_keyspace_0(session: Session, row: Row, *, uses_data: bool) -> bool:
+def _leaves_keyspace_0(session: Session, entry: CommandEntry, *, uses_data: bool) -> bool:
     """Whether a command would work in another keyspace, selected before the slots were divided.
 
     A queued SELECT counts too: if it alone failed, the commands after it would use keyspace 0.
     """
-    if row.name != "exec":
+    if entry.name != "exec":
         return uses_data and session.keyspace != 0
     selects = (words[1] for queued, words in session.queue or () if queued.name == "select")
     return session.keyspace != 0 or any(number != b"0" for number in selects)
@@ -138,9 +140,9 @@ def redirect(slot: int, address: str) -> str:
     return f"MOVED {slot} {host}:{port}"
 
 
-def _cross_slot_option(row: Row, args: list[bytes]) -> str:
+def _cross_slot_option(entry: CommandEntry, args: list[bytes]) -> str:
     """SORT's option BY or GET, if its pattern may name keys in another slot; "" if neither does."""
-    find_patterns = row.command.find_patterns
+    find_patterns = entry.command.find_patterns
     if find_patterns is None:
         return ""
     for option, pattern in find_patterns(args):

@@ -24,10 +24,10 @@ from marram.foundation.env.host_port import join_address
 from marram.foundation.env.layout import MEMBER
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.clients import reads_keys
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.reports.problems import Problem, Problems
-from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.replication.problems import find_problems
 from marram.server.replication.record import copied_from, read_record, write_record
@@ -298,17 +298,17 @@ class Replication(ServerRole):
         """Whether a client sees a node of Redis Cluster, with its slot map and its redirects."""
         return False
 
-    def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
+    def redirect(self, session: Session, entry: CommandEntry, args: list[bytes]) -> str:
         """The error that sends a command to another server; "" if it may run here."""
-        if row.command.channels is not None and self._is_stopped:
+        if entry.command.channels is not None and self._is_stopped:
             return self.read_refusal
         try:
             part = self._part
         except (Corruption, OSError) as error:
-            return self.node.refusal(error) if reads_keys(row, session.queue or ()) else ""
-        return "" if part is None else refusal_at_part(part, session, row, args, self.is_replica)
+            return self.node.refusal(error) if reads_keys(entry, session.queue or ()) else ""
+        return "" if part is None else refusal_at_part(part, session, entry, args, self.is_replica)
 
-    def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:
+    def uses_foreign_key(self, entry: CommandEntry, args: list[bytes]) -> bool:
         """Whether a command in a script uses a key of another shard."""
         return False
 

@@ -15,8 +15,8 @@ from marram.foundation.coding.batch import OWN_KEYSPACE
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.coding.event import NAME_DIGITS, FeedPosition, Places
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.key_slots import OWN_CLIENT, slots_of_command
-from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.storage.store.store import Store
 
@@ -83,14 +83,14 @@ def _share(members: bytes | None, claims: bytes | None) -> Share:
 
 
 def refusal_at_part(
-    part: Slots, session: Session, row: Row, args: list[bytes], is_replica: bool
+    part: Slots, session: Session, entry: CommandEntry, args: list[bytes], is_replica: bool
 ) -> str:
     """The error for a command that needs other slots than `part`; "" if it may run here.
 
     Redis clients may scan the partial data, as they can at a cluster node. marram's own client is
     refused, because it would mistake the result for all keys.
     """
-    slots, writes = slots_of_command(session, row, args)
+    slots, writes = slots_of_command(session, entry, args)
     # A replica has another error for writes.
     if slots is None or (writes and is_replica):
         return ""

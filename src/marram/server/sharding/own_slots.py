@@ -29,8 +29,8 @@ from marram.cluster.sharding.slot_map import SlotMap
 from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, Change, put
 from marram.foundation.coding.event import MOVED_KEY, TAKEN_KEY, WITHIN_KEY
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, Slots, slot_of
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.key_slots import slots_of_command
-from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.raft.member import MemberState
 from marram.server.replication.address import read_addresses
@@ -159,7 +159,7 @@ class OwnSlots:
         owners = {claim.group for claim in self.slot_map.claims}
         self.is_divided = self.served is not None and len(owners) > 1
         arrival, node = self.moves.arrival, self._state.replication.node
-        node.rows.keep_within_keyspace(self.served is not None)
+        node.commands.keep_within_keyspace(self.served is not None)
         has_foreign_keys = arrival is not None or self.moves.leaving or self.moves.orphaned
         self.store.serve(
             self.served if has_foreign_keys or self.is_idle else None,
@@ -267,9 +267,9 @@ class OwnSlots:
             return ""
         return read_addresses(info.members[0][1]).get(protocol, "")
 
-    def _is_moving(self, session: Session, row: Row, args: list[bytes]) -> bool:
+    def _is_moving(self, session: Session, entry: CommandEntry, args: list[bytes]) -> bool:
         """Whether a command has to wait, because one of its slots is being handed over."""
         if not self._state.leads:
             return False
-        slots, _ = slots_of_command(session, row, args)
+        slots, _ = slots_of_command(session, entry, args)
         return any(self.is_leaving(slot) for slot in slots or ())

@@ -121,12 +121,12 @@ class Migration:
         node.session, node.reply_position = self._session, 0
         if not keys or node.role.write_refusal:
             return node.role.write_refusal if keys else ""
-        row = node.rows.find(b"del")
-        assert row is not None
+        entry = node.commands.find(b"del")
+        assert entry is not None
         node.select(self._session, self._keyspace)
         try:
             with node.role.level_of(self._session):
-                reply = node.run(self._session, row, [b"DEL", *keys])
+                reply = node.run(self._session, entry, [b"DEL", *keys])
         except CommandError as error:
             return str(error)
         return reply.text if isinstance(reply, ErrorReply) else ""

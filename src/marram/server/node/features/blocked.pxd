@@ -1,7 +1,7 @@
 cimport cython
 
 from marram.server.node.features.watches cimport affected_keys
-from marram.server.node.rows cimport Row
+from marram.server.node.command_table cimport CommandEntry
 from marram.server.node.session cimport Session
 from marram.server.node.state cimport NodeState
 from marram.storage.store.keyspace_reader cimport KeyspaceReader
@@ -39,7 +39,7 @@ cdef class BlockedCommands:
 
     cdef bint _may_unblock(self, change, key_id) except -1
 
-    @cython.locals(node=NodeState, row=Row, reader=KeyspaceReader, is_step=bint)
+    @cython.locals(node=NodeState, entry=CommandEntry, reader=KeyspaceReader, is_step=bint)
     cdef bint _serve(self, _Waiter waiter, bytes key) except -1
 
     cdef _try(self, Session session, awaited, keys)

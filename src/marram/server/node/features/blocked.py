@@ -53,13 +53,13 @@ from marram.foundation.coding.slots import Slots, slot_of
 from marram.foundation.coding.streams import NO_GROUP
 from marram.foundation.protocol.replies import NULL_ARRAY, ErrorReply, Reply
 from marram.server.node.clients import Resume
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
 from marram.server.node.features.notifications import Notices
 from marram.server.node.features.tracking import Tracking
 from marram.server.node.features.watches import KeyId, affected_keys
 from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.loop import Timer
-from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.node.state import Append, NodeState
 
@@ -79,7 +79,7 @@ class _Waiter:
     __slots__ = ("awaited", "command", "deferred", "key_ids", "session", "timer")
 
     def __init__(
-        self, session: Session, awaited: Awaited, command: tuple[Row, list[bytes]]
+        self, session: Session, awaited: Awaited, command: tuple[CommandEntry, list[bytes]]
     ) -> None:
         self.session = session
         self.awaited = awaited
@@ -245,8 +245,8 @@ class BlockedCommands:
 
     def _serve(self, waiter: _Waiter, key: bytes) -> bool:
         """Retry one blocked command. Return whether the next one of its queue may try too."""
-        user, (row, args) = waiter.session.user, waiter.command
-        if not user.is_free and user.denies(row.command, args) is not None:
+        user, (entry, args) = waiter.session.user, waiter.command
+        if not user.is_free and user.denies(entry.command, args) is not None:
             self._forget(waiter)
             # The user has lost the permission. Running the command again produces the ACL error.
             self._resume(waiter.session, args, waiter.deferred)

@@ -33,8 +33,8 @@ from marram.foundation.coding.collections import HASH, LIST, SET, SORTED_SET, UN
 from marram.foundation.coding.entry import TYPE_STRING, entry_of
 from marram.foundation.coding.streams import STREAM
 from marram.foundation.native.elements import read_ops
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.pubsub import Channels
-from marram.server.node.rows import Row
 from marram.server.node.state import NodeState
 
 CLASSES: Final = "g$lshzxetdn"
@@ -89,7 +89,8 @@ class Notices:
         self.classes: frozenset[str] = frozenset()
         self._node = node
         self._channels = channels
-        self.command: tuple[Row, list[bytes]] | None = None  # the running command, its arguments
+        # This is the running command, with its arguments.
+        self.command: tuple[CommandEntry, list[bytes]] | None = None
 
     def choose(self, letters: str) -> None:
         """Enable the classes in `letters`, a value of notify-keyspace-events, and no others."""
@@ -103,8 +104,8 @@ class Notices:
         """The events of the running command's batch. Call this before the batch is applied."""
         if self.command is None or self.classes <= _NOT_OF_BATCHES:
             return []
-        row, args = self.command
-        events = row.command.events_of(args)
+        entry, args = self.command
+        events = entry.command.events_of(args)
         notices: list[Notice] = []
         seen: set[tuple[int, bytes]] = set()
         changes: Sequence[Change] = changes_of(batch)
@@ -145,13 +146,13 @@ class Notices:
         if notices:
             self._node.loop.call_soon_threadsafe(partial(self._publish_at_newest, notices))
 
-    def begin(self, row: Row, args: list[bytes]) -> None:
+    def begin(self, entry: CommandEntry, args: list[bytes]) -> None:
         """Note the command that is about to run, and publish "keymiss" for its missing keys."""
-        self.command = row, args
+        self.command = entry, args
         if _MISSES not in self.classes:
             return
         reader = self._node.session.reader
-        keys = [args[at] for at in _keymiss_indexes(row.command, args)]
+        keys = [args[at] for at in _keymiss_indexes(entry.command, args)]
         missing = [("keymiss", reader.keyspace, key) for key in keys if not reader.exists(key)]
         self.publish_events(missing, reader.reads_at)
 

@@ -32,8 +32,8 @@ from marram.errors import Error
 from marram.foundation.coding.batch import DELETE_RANGE, OWN_KEYSPACE, SWAP, Change
 from marram.foundation.coding.entry import deadline_of
 from marram.foundation.protocol.replies import Push
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.loop import Timer
-from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.node.state import NodeState
 
@@ -135,7 +135,7 @@ class Tracking:
             "tracking_total_prefixes": len(self._by_prefix),
         }
 
-    def note_read(self, session: Session, row: Row, args: list[bytes]) -> None:
+    def note_read(self, session: Session, entry: CommandEntry, args: list[bytes]) -> None:
         """Remember the keys that a command has read, if its client may cache them."""
         keyspace, session = session.keyspace, self._client_of(session)
         options = self.by_session.get(session)
@@ -143,11 +143,11 @@ class Tracking:
         if options is None or (options.is_broadcast and not needs_alarms):
             return
         caching = session.request.caching
-        if row.writes or row.is_script or not row.has_keys:
+        if entry.writes or entry.is_script or not entry.has_keys:
             return
         if (options.is_opt_in and caching is not True) or (options.is_opt_out and caching is False):
             return
-        for index in row.command.key_indexes(args):
+        for index in entry.command.key_indexes(args):
             if needs_alarms:
                 # If the key cannot be read, the command has failed, and there is nothing to cache.
                 with suppress(Error, OSError):

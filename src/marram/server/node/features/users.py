@@ -137,7 +137,7 @@ class Users:
         self._disconnect = disconnect
         self._on_new_rights = on_new_rights
         self._path = node.settings.users_file  # "" if the users are kept in the store
-        self._find = node.rows.lookup
+        self._find = node.commands.lookup
         self._by_name: dict[str, User] = {}
         self._seen = b""  # the stored row, as last read or written
         self._lines: dict[str, _Line] = {}  # each user's line in `_seen`

@@ -3,7 +3,7 @@ cimport cython
 from marram.commands.spec cimport integer
 from marram.server.lua.runtime cimport Host, Lua
 from marram.server.node.runner cimport Runner
-from marram.server.node.rows cimport Row
+from marram.server.node.command_table cimport CommandEntry
 from marram.server.node.session cimport Session
 from marram.server.node.units.transactions cimport Transactions
 from marram.server.node.state cimport Execution
@@ -66,11 +66,11 @@ cdef class Scripts(Host):
     @cython.locals(lua=Lua, other=Script)
     cdef Lua _compile(self, Script script)
 
-    @cython.locals(node=Runner, session=Session, row=Row, count=Py_ssize_t)
+    @cython.locals(node=Runner, session=Session, entry=CommandEntry, count=Py_ssize_t)
     cpdef call(self, int protocol, list words)
 
     @cython.locals(node=Runner, execution=Execution, may_exceed=bint)
-    cdef str _begin_writing(self, Row row)
+    cdef str _begin_writing(self, CommandEntry entry)
 
 
 @cython.locals(count=Py_ssize_t)

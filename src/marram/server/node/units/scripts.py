@@ -28,9 +28,9 @@ from marram.commands.spec import NOT_AN_INTEGER, CommandError, integer
 from marram.errors import Error
 from marram.foundation.protocol.replies import ErrorReply, Reply, wire_to_text
 from marram.server.lua.runtime import FLAGS, Host, Lua, ScriptError
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.deferred import Deferred
 from marram.server.node.features.users import no_permission_in_script
-from marram.server.node.rows import Row
 from marram.server.node.runner import Runner
 from marram.server.node.session import Session, own_session
 from marram.server.node.settings import COMPATIBLE_VERSION
@@ -125,7 +125,7 @@ class Scripts(Host):
         self._from_eval: dict[bytes, None] = {}
         self._lua: Lua | None = None
         self._session = own_session("lua", node.store.reader(0), node.users.default)
-        self._spellings: dict[bytes, Row] = node.rows.spellings
+        self._spellings: dict[bytes, CommandEntry] = node.commands.spellings
         self._monotonic_ns = node.env.monotonic_ns
         self._is_unrestricted = False  # the caller needs no ACL checks
         self._reads_only = False  # the running script may not write
@@ -295,15 +295,15 @@ class Scripts(Host):
 
     def _failed(self, caller: Session, text: str, place: str) -> ErrorReply:
         """Return and count a script's error. An error from redis.call() is not counted twice."""
-        assert caller.last_row is not None
-        caller.last_row.failed += 1
+        assert caller.last_command is not None
+        caller.last_command.failed += 1
         reply = ErrorReply(text + place)
         return reply if text == self._call_error else self._node.count_error(reply)
 
-    def _refuse(self, row: Row | None, refusal: str) -> ErrorReply:
+    def _refuse(self, entry: CommandEntry | None, refusal: str) -> ErrorReply:
         """Refuse a script's command without running it."""
-        if row is not None:
-            row.rejected += 1
+        if entry is not None:
+            entry.rejected += 1
         self._call_error = refusal
         return self._node.count_error(ErrorReply(refusal))
 
@@ -343,39 +343,39 @@ class Scripts(Host):
         """redis.call(), with Redis's checks in their order."""
         # HOT: this method runs for every command that a script calls.
         node, session = self._node, self._session
-        row = self._spellings.get(words[0])
-        if row is None or row.subs:
-            row = self._node.find(words)
-            if row is None:
+        entry = self._spellings.get(words[0])
+        if entry is None or entry.subs:
+            entry = self._node.find(words)
+            if entry is None:
                 return self._refuse(None, "ERR Unknown Redis command called from script")
         count = len(words)
-        if count < row.least or count > row.most:
-            return self._refuse(row, "ERR Wrong number of args calling Redis command from script")
-        if row.no_script:
-            return self._refuse(row, "ERR This Redis command is not allowed from script")
-        refusal = node.check_keys(row, words)
-        if node.served is not None and node.role.uses_foreign_key(row, words):
+        if count < entry.least or count > entry.most:
+            return self._refuse(entry, "ERR Wrong number of args calling Redis command from script")
+        if entry.no_script:
+            return self._refuse(entry, "ERR This Redis command is not allowed from script")
+        refusal = node.check_keys(entry, words)
+        if node.served is not None and node.role.uses_foreign_key(entry, words):
             refusal = _NOT_HERE
         if not self._is_unrestricted:
-            denied = session.user.denies(row.command, words)
+            denied = session.user.denies(entry.command, words)
             if denied is not None:
                 node.users.note(session, denied, session.user.name)
                 refusal = no_permission_in_script(denied)
         if not (self._has_written or refusal) and (
-            row.writes or (self._reads_only and row.may_write)
+            entry.writes or (self._reads_only and entry.may_write)
         ):
-            refusal = self._begin_writing(row)
+            refusal = self._begin_writing(entry)
         if refusal:
-            return self._refuse(row, refusal)
+            return self._refuse(entry, refusal)
         if session.protocol != protocol:
             session.set_protocol(protocol)
-        reply = node.run(session, row, words)
-        assert type(reply) is not Deferred, f"{row.name} waits, and may run in scripts"
+        reply = node.run(session, entry, words)
+        assert type(reply) is not Deferred, f"{entry.name} waits, and may run in scripts"
         if type(reply) is ErrorReply:
             self._call_error = reply.text
         return reply
 
-    def _begin_writing(self, row: Row) -> str:
+    def _begin_writing(self, entry: CommandEntry) -> str:
         """Open the script's batch for its first write. Return the error if it may not write."""
         node = self._node
         execution = node.execution
@@ -385,12 +385,12 @@ class Scripts(Host):
         if self._stop_reason:
             return f"ERR {self._stop_reason}"
         if not execution.writes:
-            if row.needs_checks and node.role.write_refusal:
+            if entry.needs_checks and node.role.write_refusal:
                 return node.role.write_refusal
             try:
                 flags = self.running.flags if self.running is not None else None
                 may_exceed = flags is not None and "allow-oom" in flags
-                self._transactions.begin_batch(execution, _BATCH_BYTES, row.adds, may_exceed)
+                self._transactions.begin_batch(execution, _BATCH_BYTES, entry.adds, may_exceed)
             except Error as error:
                 return node.refusal(error)
         self._has_written = True
@@ -398,10 +398,10 @@ class Scripts(Host):
 
     def allows(self, words: list[bytes]) -> bool | ErrorReply:
         """redis.acl_check_cmd()."""
-        row = self._node.find(words)
-        if row is None:
+        entry = self._node.find(words)
+        if entry is None:
             return ErrorReply("ERR Invalid command passed to redis.acl_check_cmd()")
-        return self._session.user.denies(row.command, words) is None
+        return self._session.user.denies(entry.command, words) is None
 
     def look(self) -> str:
         """Called by Lua about every millisecond. Return why the script must stop, or ""."""

@@ -1,7 +1,7 @@
 cimport cython
 
 from marram.server.node.features.watches cimport Watches
-from marram.server.node.rows cimport Row
+from marram.server.node.command_table cimport CommandEntry
 from marram.server.node.runner cimport Runner
 from marram.server.node.session cimport Session
 from marram.server.node.state cimport Execution
@@ -20,13 +20,13 @@ cdef class Transactions:
     cpdef begin(self, Session session)
 
     @cython.locals(size=Py_ssize_t, arg=bytes)
-    cpdef enqueue(self, Session session, Row row, list args)
+    cpdef enqueue(self, Session session, CommandEntry entry, list args)
 
     cpdef forget(self, Session session)
     cpdef watch(self, Session session, keys)
     cpdef run(self, Session session)
 
-    @cython.locals(node=Runner, execution=Execution, row=Row, writes=bint, adds=bint)
+    @cython.locals(node=Runner, execution=Execution, entry=CommandEntry, writes=bint, adds=bint)
     cdef _run_queue(self, Session session, list queue, Py_ssize_t size_bytes)
 
     cpdef begin_batch(self, Execution execution, long long size_bytes, bint adds, bint may_exceed=*)

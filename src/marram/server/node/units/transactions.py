@@ -20,8 +20,8 @@ from typing import Final
 from marram.commands.spec import CommandError
 from marram.errors import Error
 from marram.foundation.protocol.replies import NULL_ARRAY, QUEUED, ErrorReply, Reply
+from marram.server.node.command_table import CommandEntry
 from marram.server.node.features.watches import Watches
-from marram.server.node.rows import Row
 from marram.server.node.runner import Runner
 from marram.server.node.session import Session
 from marram.server.node.state import Execution
@@ -51,7 +51,7 @@ class Transactions:
             raise CommandError("ERR MULTI calls can not be nested")
         session.begin_multi()
 
-    def enqueue(self, session: Session, row: Row, args: list[bytes]) -> Reply:
+    def enqueue(self, session: Session, entry: CommandEntry, args: list[bytes]) -> Reply:
         """Queue a command for EXEC."""
         queue = session.queue
         assert queue is not None
@@ -62,7 +62,7 @@ class Transactions:
         if session.queue_bytes + size > limit:
             session.queue_refused = True
             return ErrorReply(f"ERR the queue of a transaction must not exceed {limit} bytes")
-        queue.append((row, args))
+        queue.append((entry, args))
         session.queue_bytes += size
         return QUEUED
 
@@ -114,13 +114,13 @@ class Transactions:
         return self._run_queue(session, queue, size_bytes)
 
     def _run_queue(
-        self, session: Session, queue: list[tuple[Row, list[bytes]]], size_bytes: int
+        self, session: Session, queue: list[tuple[CommandEntry, list[bytes]]], size_bytes: int
     ) -> Reply:
         node = self._node
         execution, self._spare = self._spare or Execution(), None
         writes = adds = False
-        for row, _ in queue:
-            writes, adds = writes or row.writes, adds or row.adds
+        for entry, _ in queue:
+            writes, adds = writes or entry.writes, adds or entry.adds
         if writes:
             try:
                 self.begin_batch(execution, size_bytes, adds)
@@ -128,7 +128,7 @@ class Transactions:
                 raise CommandError(exec_abort(node.refusal(error))) from error
         node.execution = execution
         try:
-            return [node.run_queued(session, row, args) for row, args in queue]
+            return [node.run_queued(session, entry, args) for entry, args in queue]
         finally:
             self.end(session)
 

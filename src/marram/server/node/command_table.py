@@ -1,11 +1,12 @@
 """The node's copy of the command table: lookup by name, precomputed flags, and statistics.
 
-A Row wraps a Command with the attributes that dispatch tests on every call, and with its counters.
+A CommandEntry wraps a Command with the attributes that dispatch tests on every call, and with its
+counters.
 
 * A name is found in any case. Only spellings of real commands are cached, so names that clients
   invent cost no memory.
-* A row is `fast_path` if the node's fast path may run it, which only data handlers can be. The fast
-  path checks the first argument as the key, or all keys if the row has `many_keys`.
+* An entry is `fast_path` if the node's fast path may run it, which only data handlers can be. The
+  fast path checks the first argument as the key, or all keys if the entry has `many_keys`.
 * Timing a command costs as much as running a short one. So a constant-time command is timed only
   for a few calls in a row after each sample(). Others are timed on every call.
 
@@ -36,7 +37,7 @@ _ONE_KEY: Final = (1, 1)
 _MANY_KEYS: Final = (1, -1)
 
 
-class Row:
+class CommandEntry:
     """One command or subcommand: the flags that dispatch needs, and the counters for INFO."""
 
     __slots__ = (
@@ -114,8 +115,8 @@ class Row:
         # Whether a deferred reply's wait counts as the command's time. It does for the background
         # work of admin commands, but not for waiting on other clients or after a wrong password.
         self.measured_to_end: bool = "admin" in words
-        self.subs: dict[bytes, Row] = {
-            row.name.partition("|")[2].encode(): Row(row) for row in command.subcommands
+        self.subs: dict[bytes, CommandEntry] = {
+            sub.name.partition("|")[2].encode(): CommandEntry(sub) for sub in command.subcommands
         }
         # Whether this command uses stored data, as opposed to server or connection state.
         self.reveals: bool = (
@@ -174,77 +175,79 @@ class Row:
         self.histogram_us = []
 
 
-class Rows:
-    """All rows, by every spelling seen so far."""
+class CommandTable:
+    """All entries, by every spelling seen so far."""
 
     def __init__(self, table: Iterable[Command]) -> None:
-        self._rows = {name_of(command.name.encode()): Row(command) for command in table}
+        self._entries = {name_of(command.name.encode()): CommandEntry(command) for command in table}
         # HOT: the node reads this dict directly, and calls find() only on a miss.
-        self.spellings: dict[bytes, Row] = dict(self._rows)
-        self.spellings.update({name_of(name.upper()): row for name, row in self._rows.items()})
-        rows = self._rows.values()
-        self._all = (*rows, *(sub for row in rows for sub in row.subs.values()))
-        self._fast = tuple(row for row in rows if row.fast)
+        self.spellings: dict[bytes, CommandEntry] = dict(self._entries)
+        self.spellings.update(
+            {name_of(name.upper()): entry for name, entry in self._entries.items()}
+        )
+        entries = self._entries.values()
+        self._all = (*entries, *(sub for entry in entries for sub in entry.subs.values()))
+        self._fast = tuple(entry for entry in entries if entry.fast)
 
     def __iter__(self) -> Iterator[Command]:
-        return (row.command for row in self._rows.values())
+        return (entry.command for entry in self._entries.values())
 
     def lookup(self, name: bytes) -> Command | None:
         """The command of a name, in any case."""
-        row = self.find(name)
-        return None if row is None else row.command
+        entry = self.find(name)
+        return None if entry is None else entry.command
 
-    def find(self, name: bytes) -> Row | None:
-        """The row of a name, in any case."""
-        row = self.spellings.get(name)
-        if row is None:
-            row = self._rows.get(name.lower())
-            if row is not None and len(self.spellings) < _NAMES_CACHED_MAX:
-                self.spellings[name] = row
-        return row
+    def find(self, name: bytes) -> CommandEntry | None:
+        """The entry of a name, in any case."""
+        entry = self.spellings.get(name)
+        if entry is None:
+            entry = self._entries.get(name.lower())
+            if entry is not None and len(self.spellings) < _NAMES_CACHED_MAX:
+                self.spellings[name] = entry
+        return entry
 
     def keep_within_keyspace(self, is_kept: bool) -> None:
         """Switch to the handlers that refuse to take keys into another keyspace, or back."""
-        for row in self._all:
-            row.run = (row.command.run_in_cluster if is_kept else None) or row.command.run
+        for entry in self._all:
+            entry.run = (entry.command.run_in_cluster if is_kept else None) or entry.command.run
 
     def guard_writes(self, needs_checks: bool) -> None:
         """Send all commands that write down the slow path, or stop doing so."""
-        for row in self._all:
-            row.guard(needs_checks and row.writes)
+        for entry in self._all:
+            entry.guard(needs_checks and entry.writes)
 
     def sample(self) -> None:
         """Time the next few calls of each constant-time command."""
-        for row in self._fast:
-            if not row.timed:
-                row.sample()
+        for entry in self._fast:
+            if not entry.timed:
+                entry.sample()
 
-    def statistics(self) -> Iterator[Row]:
-        """The rows to report. A container is included only if it was itself called or rejected."""
-        for row in self._rows.values():
-            if not row.subs or row.calls or row.rejected:
-                yield row
-            yield from row.subs.values()
+    def statistics(self) -> Iterator[CommandEntry]:
+        """The entries to report. A container is one only if it was itself called or rejected."""
+        for entry in self._entries.values():
+            if not entry.subs or entry.calls or entry.rejected:
+                yield entry
+            yield from entry.subs.values()
 
     def total_calls(self) -> int:
         """Commands run so far."""
         total = 0
         # HOT: this loop runs at every tick.
-        for row in self._all:
-            total += row.calls
+        for entry in self._all:
+            total += entry.calls
         return total
 
     def lookups(self) -> tuple[int, int]:
         """Return (hits, misses) of the commands that count them (Command.counts_hits)."""
-        rows = [row for row in self._rows.values() if row.lookup]
-        misses = sum(row.misses for row in rows)
-        return sum(row.calls + row.more_lookups for row in rows) - misses, misses
+        entries = [entry for entry in self._entries.values() if entry.lookup]
+        misses = sum(entry.misses for entry in entries)
+        return sum(entry.calls + entry.more_lookups for entry in entries) - misses, misses
 
     def reset(self) -> None:
         """Set all counters to zero."""
-        for row in self._rows.values():
-            row.reset()
-            for sub in row.subs.values():
+        for entry in self._entries.values():
+            entry.reset()
+            for sub in entry.subs.values():
                 sub.reset()
 
 

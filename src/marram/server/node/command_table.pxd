@@ -3,7 +3,7 @@ cimport cython
 cdef int _HISTOGRAM_BUCKETS
 
 
-cdef class Row:
+cdef class CommandEntry:
     cdef readonly object command
     cdef readonly str name
     cdef public object run
@@ -47,14 +47,14 @@ cdef class Row:
     cpdef record(self, long long elapsed_us)
 
 
-cdef class Rows:
-    cdef dict _rows
+cdef class CommandTable:
+    cdef dict _entries
     cdef readonly dict spellings
     cdef tuple _all
     cdef tuple _fast
 
-    @cython.locals(row=Row)
+    @cython.locals(entry=CommandEntry)
     cpdef sample(self)
 
-    @cython.locals(row=Row, total="long long")
+    @cython.locals(entry=CommandEntry, total="long long")
     cpdef total_calls(self)
