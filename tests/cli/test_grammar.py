@@ -74,12 +74,14 @@ def random_sentence(draw: st.DrawFn, args: tuple[Arg, ...]) -> list[str]:
     return words
 
 
-ROWS = [row for each in TABLE.values() for row in (each, *each.subcommands)]
+COMMANDS = [command for each in TABLE.values() for command in (each, *each.subcommands)]
 
 
 @st.composite
 def sentences(draw: st.DrawFn) -> tuple[tuple[Arg, ...], list[str]]:
-    args = draw(st.sampled_from([row.args for row in ROWS] + [topic.args for topic in OWN]))
+    args = draw(
+        st.sampled_from([command.args for command in COMMANDS] + [topic.args for topic in OWN])
+    )
     return args, random_sentence(draw, args)
 
 
@@ -90,10 +92,10 @@ def test_every_sentence_of_every_command_is_accepted(found):
     assert complete, (syntax_text(args), sentence)
 
 
-@for_each(ROWS)
-def test_every_command_reads_as_syntax_and_has_help(row):
-    assert syntax_text(row.args).count("[") == syntax_text(row.args).count("]")
-    name, _, sub = row.name.partition("|")
+@for_each(COMMANDS)
+def test_every_command_reads_as_syntax_and_has_help(command):
+    assert syntax_text(command.args).count("[") == syntax_text(command.args).count("]")
+    name, _, sub = command.name.partition("|")
     found = find([name.upper(), sub] if sub else [name])
     assert found is not None
     assert found.topic.summary

@@ -186,10 +186,10 @@ def test_strings_are_refused_one_byte_past_the_limit_before_they_are_built(
     # At the limit it is allowed; the handler itself builds nothing of that size.
     from marram.server.control.table import lookup
 
-    row = lookup(b"setrange")
-    assert row is not None
+    command = lookup(b"setrange")
+    assert command is not None
     server.reader.begin(0)
-    outcome = row.run(server.reader, [b"SETRANGE", b"k", last, b"x"])
+    outcome = command.run(server.reader, [b"SETRANGE", b"k", last, b"x"])
     assert outcome.reply == MAX_STRING_BYTES
     assert sum(len(change[3]) for change in outcome.changes) == 1
 

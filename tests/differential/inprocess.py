@@ -80,13 +80,15 @@ class InProcess:
                 raise wrong_arity("select")
             self.keyspace = int(args[1])
             return OK
-        row = _row(args)
+        command = _declaration(args)
         reader = self.reader
         reader.begin(self.now_ms)
-        result = row.run(self if row.control else reader, args)
+        result = command.run(self if command.control else reader, args)
         changes = self._expiry.expire_deletes(self.engine.spaces, reader.expired, self.now_ms)
         if isinstance(result, Batch):
-            assert row.writes or row.name == "pfcount", f"{row.name} is not marked as writing"
+            assert command.writes or command.name == "pfcount", (
+                f"{command.name} is not marked as writing"
+            )
             self.changes = changes_of(result)
             changes += self.changes
             result = result.reply
@@ -141,17 +143,17 @@ class InProcessOnLsm(InProcess):
         """Its structures have tests of their own."""
 
 
-def _row(args: Args) -> Command:
-    row = lookup(args[0])
-    if row is None:
+def _declaration(args: Args) -> Command:
+    command = lookup(args[0])
+    if command is None:
         raise CommandError("ERR unknown command")
-    if row.subcommands and len(args) > 1:
-        name = f"{row.name}|{args[1].decode('latin-1').lower()}"
-        found = [sub for sub in row.subcommands if sub.name == name]
+    if command.subcommands and len(args) > 1:
+        name = f"{command.name}|{args[1].decode('latin-1').lower()}"
+        found = [sub for sub in command.subcommands if sub.name == name]
         if not found:
             text = args[1].decode("latin-1")
-            raise CommandError(f"ERR unknown subcommand '{text}'. Try {row.name.upper()} HELP.")
-        row = found[0]
-    if not row.accepts(len(args)):
-        raise wrong_arity(row.name)
-    return row
+            raise CommandError(f"ERR unknown subcommand '{text}'. Try {command.name.upper()} HELP.")
+        command = found[0]
+    if not command.accepts(len(args)):
+        raise wrong_arity(command.name)
+    return command

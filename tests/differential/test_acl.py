@@ -30,17 +30,23 @@ clearselectors >one >two <one <two sanitize-payload skip-sanitize-payload ~* &* 
 """
 CATEGORIES = "keyspace read write string bitmap connection transaction admin fast slow dangerous"
 # Without what only marram has. Redis does not look at the key of a PFMERGE that has one alone.
-HERE = [row for row in TABLE.values() if row.support.value != "marram" and row.name != "pfmerge"]
+HERE = [
+    command
+    for command in TABLE.values()
+    if command.support.value != "marram" and command.name != "pfmerge"
+]
 # These need more than in Redis (docs/protocols/deviations.md).
 STRICTER = {"xreadgroup", "xclaim", "xautoclaim"}
-STRICTER |= {row.name for each in HERE for row in (each, *each.subcommands) if row.changes_all}
+STRICTER |= {
+    command.name for each in HERE for command in (each, *each.subcommands) if command.changes_all
+}
 
 
-def calls_of(row: Command, rng: random.Random) -> list[bytes]:
+def calls_of(command: Command, rng: random.Random) -> list[bytes]:
     """A call with as many arguments as it takes, keys among them."""
-    count = abs(row.arity)
+    count = abs(command.arity)
     words = [rng.choice((b"a1", b"b1", b"c1", b"d1", b"x1")) for _ in range(count - 1)]
-    return [*row.name.encode().split(b"|"), *words][:count]
+    return [*command.name.encode().split(b"|"), *words][:count]
 
 
 def outcome(reply: Any) -> Any:
@@ -74,9 +80,13 @@ def test_random_rules_give_equal_permissions(tmp_path: Path) -> None:
     ):
         both = redis, marram
         there = set(redis.ask(b"COMMAND", b"LIST"))
-        rows = [sub for row in HERE for sub in (row.subcommands or (row,))]
-        rows = [row for row in rows if row.name.encode() in there and row.name not in STRICTER]
-        rules += [f"{rng.choice('+-')}{row.name}" for row in rows]
+        commands = [sub for command in HERE for sub in (command.subcommands or (command,))]
+        commands = [
+            command
+            for command in commands
+            if command.name.encode() in there and command.name not in STRICTER
+        ]
+        rules += [f"{rng.choice('+-')}{command.name}" for command in commands]
         for _ in range(deep(400)):
             chosen = [rng.choice(rules).encode() for _ in range(rng.choice((1, 1, 2, 5)))]
             user = rng.choice(USERS[:2])
@@ -85,7 +95,7 @@ def test_random_rules_give_equal_permissions(tmp_path: Path) -> None:
                 ask_alike(both, told, b"ACL", b"DELUSER", *rng.sample(USERS, 2))
             ask_alike(both, told, b"ACL", b"GETUSER", user)
             for _ in range(20):
-                call = calls_of(rng.choice(rows), rng)
+                call = calls_of(rng.choice(commands), rng)
                 ask_alike(both, told, b"ACL", b"DRYRUN", user, *call)
         ask_alike(both, told, b"ACL", b"USERS")
 

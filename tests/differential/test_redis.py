@@ -28,7 +28,7 @@ pytestmark = [
 ]
 
 OWN = {b"scanrange", b"cas", b"commitif", b"incrat", b"sretain", b"delex"} | {
-    row.name.encode() for row in hash_deadlines.ROWS
+    command.name.encode() for command in hash_deadlines.COMMANDS
 }  # marram's alone, or of newer ones
 HERE = {b"scan", b"object"}  # control rows that belong to the data commands
 
@@ -93,29 +93,33 @@ def _assert_same_state(redis: Connection, marram: InProcess, history: list[Comma
 
 def test_rows_agree_with_command_info(redis: Connection) -> None:
     """Arity, flags and key positions of each command that Redis has too."""
-    rows = {name: row for name, row in TABLE.items() if not row.control or name in HERE}
-    for name in sorted(set(rows) - OWN):
-        row = rows[name]
+    commands = {
+        name: command for name, command in TABLE.items() if not command.control or name in HERE
+    }
+    for name in sorted(set(commands) - OWN):
+        command = commands[name]
         (info,) = redis.ask(b"COMMAND", b"INFO", name)
         assert info is not None, name
         their_flags = {getattr(flag, "text", flag) for flag in info[2]}
         arity = -abs(info[1]) if name in (b"zrank", b"zrevrank") else info[1]  # 7.2 adds WITHSCORE
-        assert (row.arity, *row.keys) == (arity, *info[3:6]), name
-        assert row.flags == their_flags, name
-        for sub in row.subcommands:
+        assert (command.arity, *command.keys) == (arity, *info[3:6]), name
+        assert command.flags == their_flags, name
+        for sub in command.subcommands:
             (theirs,) = [s for s in info[9] if s[0].decode() == sub.name]
             assert (sub.arity, *sub.keys) == (theirs[1], *theirs[3:6]), sub.name
             assert sub.flags == {getattr(flag, "text", flag) for flag in theirs[2]}, sub.name
 
 
 def test_documentation_agrees_on_group_and_version(redis: Connection) -> None:
-    rows = {name: row for name, row in TABLE.items() if not row.control or name in HERE}
-    for name in sorted(set(rows) - OWN):
+    commands = {
+        name: command for name, command in TABLE.items() if not command.control or name in HERE
+    }
+    for name in sorted(set(commands) - OWN):
         reply = redis.ask(b"COMMAND", b"DOCS", name)
         assert not isinstance(reply, ErrorReply)
         docs = dict(zip(reply[1][::2], reply[1][1::2], strict=True))
-        assert rows[name].group.encode() == docs[b"group"], name
-        assert rows[name].since.encode() == docs[b"since"], name
+        assert commands[name].group.encode() == docs[b"group"], name
+        assert commands[name].since.encode() == docs[b"since"], name
 
 
 def test_generator_is_deterministic() -> None:

@@ -133,7 +133,7 @@ def test_a_refused_request_with_checks_has_written_nothing(tmp_path: Path) -> No
     checks = [{"command": ["EXISTS", "written"], "reply": 0}]
     write = ["SET", "written", 1]
     # These would end the server, or hold up the following requests.
-    names = {row.name for row in TABLE.values()} - {"shutdown", "replicaof", "slaveof"}
+    names = {command.name for command in TABLE.values()} - {"shutdown", "replicaof", "slaveof"}
     with serving(tmp_path, http_port=0, durability="none") as running, Web(running) as web:
         for name, args in product(sorted(names), ([], ["k"])):
             for commands in ([name, *args], write), (write, [name, *args]):

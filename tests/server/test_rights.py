@@ -121,12 +121,16 @@ def login_without(running, category):
 
 
 def test_every_command_of_marrams_own_has_the_categories_that_were_decided():
-    rows = [row for each in TABLE.values() for row in (each, *each.subcommands)]
-    own = [row for row in rows if row.support is Support.OWN or row.group == "marram"]
+    commands = [command for each in TABLE.values() for command in (each, *each.subcommands)]
+    own = [
+        command
+        for command in commands
+        if command.support is Support.OWN or command.group == "marram"
+    ]
     found = {
-        row.name: set(categories(row)) - {"fast", "slow"}
-        for row in own
-        if not row.name.endswith("|help")
+        command.name: set(categories(command)) - {"fast", "slow"}
+        for command in own
+        if not command.name.endswith("|help")
     }
     assert found == {name: set(words.split()) for name, words in COMMANDS.items()}
 

@@ -1,9 +1,9 @@
-"""The commands on data: their handlers, and their rows in the command table.
+"""The commands on data: their handlers, and their declarations.
 
-A row says everything about a command: name, arity, flags, keys, access, keyspace events and
+A declaration says everything about a command: name, arity, flags, keys, access, keyspace events and
 documentation. A handler is a pure function of a reader and the arguments, so the server, scripts
-and the embedded API share it. To add a command, add its handler and its row to its family's file. A
-new family's ROWS are also listed in server/control/table.py.
+and the embedded API share it. To add a command, add its handler and its declaration to its family's
+file. A new family's COMMANDS are also listed in server/control/table.py.
 
 Not here: sessions, sockets, the log, the clock, and the commands that control the server
 (server/control/). A .pxd file declares the C types for the compiled module of the same name.
@@ -11,8 +11,8 @@ Threading: a handler runs on the thread that may change the store.
 
 What all commands share:
 
-    spec.py            the row (Command), what a handler is, parsing integers and deadlines
-    grammar.py         how a row is written, and the usage text of its arguments
+    spec.py            the declaration (Command), what a handler is, parsing integers and deadlines
+    grammar.py         how a declaration is written, and the usage text of its arguments
     subcommands.py     commands with subcommands, and their HELP
     context.py         what a control handler can use of the node
     call.py            an API method as commands to send, and how to read their replies

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from marram.commands.bitmaps import BAD_OFFSET, check_offset
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, CommandError, integer
 from marram.commands.values import check_size, string_entry
 from marram.foundation.coding.batch import Batch, Change, patch, put
@@ -207,7 +207,7 @@ def _fitted(wanted: int, field: _Field, overflow: bytes) -> int | None:
     return wrapped - (1 << width) if wrapped > high else wrapped
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
 
 def _access(args: Args) -> list[str]:
@@ -220,10 +220,10 @@ _GET: Final = "GET (get-block: encoding offset)"
 _SET: Final = "SET (set-block: encoding offset value:integer)"
 _INCRBY: Final = "INCRBY (incrby-block: encoding offset increment:integer)"
 _OVERFLOW: Final = "OVERFLOW (overflow-block: WRAP|SAT|FAIL)"
-_row: Final = partial(row, "bitmap")
+_declare: Final = partial(declare, "bitmap")
 
-ROWS: Final = (
-    _row(
+COMMANDS: Final = (
+    _declare(
         "bitfield",
         bitfield,
         -2,
@@ -236,7 +236,7 @@ ROWS: Final = (
         find_access=_access,
         events="setbit",
     ),
-    _row(
+    _declare(
         "bitfield_ro",
         bitfield_ro,
         -2,

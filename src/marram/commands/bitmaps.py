@@ -14,7 +14,7 @@ from functools import partial, reduce
 from operator import and_, or_, xor
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, CommandError, integer
 from marram.commands.values import MAX_STRING_BYTES, overwrite, string_entry
 from marram.foundation.coding.batch import Batch, delete_of, put
@@ -196,13 +196,13 @@ def _combined(
     return b"".join(parts)
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
 
-_row: Final = partial(row, "bitmap")
+_declare: Final = partial(declare, "bitmap")
 
-ROWS: Final = (
-    _row(
+COMMANDS: Final = (
+    _declare(
         "setbit",
         setbit,
         4,
@@ -214,7 +214,7 @@ ROWS: Final = (
         access="RW access update",
         events="setbit",
     ),
-    _row(
+    _declare(
         "getbit",
         getbit,
         3,
@@ -223,7 +223,7 @@ ROWS: Final = (
         "Gives one bit of a string.",
         since="2.2.0",
     ),
-    _row(
+    _declare(
         "bitcount",
         bitcount,
         -2,
@@ -233,7 +233,7 @@ ROWS: Final = (
         since="2.6.0",
         complexity="O(N) for N bytes looked at",
     ),
-    _row(
+    _declare(
         "bitpos",
         bitpos,
         -3,
@@ -243,7 +243,7 @@ ROWS: Final = (
         since="2.8.7",
         complexity="O(N) for N bytes looked at",
     ),
-    _row(
+    _declare(
         "bitop",
         bitop,
         -4,

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from marram.commands import counters, keys, strings
 from marram.commands.counters import incrby
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import (
     SYNTAX,
     Args,
@@ -218,18 +218,18 @@ def _keywords(args: Args) -> list[bytes]:
         return []
 
 
-SET: Final = named(strings.ROWS, "set")
-DEL: Final = named(keys.ROWS, "del")
+SET: Final = named(strings.COMMANDS, "set")
+DEL: Final = named(keys.COMMANDS, "del")
 """The commands whose permissions the writes of a batch need."""
 
 _CHECK: Final = "(check: key (condition: IFEQ comparison-value|IFNE comparison-value|IFXX|IFNX))"
 _WRITE: Final = (
     "(write: PUT (put: key value deadline-ms:unix-time)|DEL key|ADD (add: key increment:integer))"
 )
-_row: Final = partial(row, "marram", support=Support.OWN)
+_declare: Final = partial(declare, "marram", support=Support.OWN)
 
-ROWS: Final = (
-    _row(
+COMMANDS: Final = (
+    _declare(
         "commitif",
         commitif,
         -3,
@@ -242,10 +242,10 @@ ROWS: Final = (
         find_keys=_keys,
         access="RW access update",
         find_access=_access,
-        writes_as=((b"PUT", SET), (b"DEL", DEL), (b"ADD", named(counters.ROWS, "incrby"))),
+        writes_as=((b"PUT", SET), (b"DEL", DEL), (b"ADD", named(counters.COMMANDS, "incrby"))),
         find_writes=_keywords,
     ),
-    _row(
+    _declare(
         "incrat",
         incrat,
         -8,

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from marram.commands import long_double
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import NOT_A_FLOAT, Args, CommandError, integer
 from marram.commands.values import string_entry
 from marram.foundation.coding.batch import Batch, put, put_of
@@ -91,13 +91,13 @@ def _number(text: bytes) -> long_double.Number | None:
         raise CommandError(NOT_A_FLOAT) from None
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
 
-_row: Final = partial(row, "string")
+_declare: Final = partial(declare, "string")
 
-ROWS: Final = (
-    _row(
+COMMANDS: Final = (
+    _declare(
         "incr",
         incr,
         2,
@@ -107,7 +107,7 @@ ROWS: Final = (
         access="RW access update",
         events="incrby",
     ),
-    _row(
+    _declare(
         "decr",
         decr,
         2,
@@ -117,7 +117,7 @@ ROWS: Final = (
         access="RW access update",
         events="incrby",
     ),
-    _row(
+    _declare(
         "incrby",
         incrby,
         3,
@@ -127,7 +127,7 @@ ROWS: Final = (
         access="RW access update",
         events="incrby",
     ),
-    _row(
+    _declare(
         "decrby",
         decrby,
         3,
@@ -137,7 +137,7 @@ ROWS: Final = (
         access="RW access update",
         events="incrby",
     ),
-    _row(
+    _declare(
         "incrbyfloat",
         incrbyfloat,
         3,

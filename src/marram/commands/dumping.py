@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from marram.commands.context import BlockingContext
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import (
     SYNTAX,
     Args,
@@ -115,9 +115,9 @@ def _decoded(payload: bytes) -> tuple[int, bytes]:
         raise CommandError("ERR Bad data format") from None
 
 
-_row: Final = partial(row, "generic", since="2.6.0")
+_declare: Final = partial(declare, "generic", since="2.6.0")
 
-_RESTORE: Final = _row(
+_RESTORE: Final = _declare(
     "restore",
     restore,
     -4,
@@ -131,8 +131,8 @@ _RESTORE: Final = _row(
     complexity="O(N)",
 )
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "dump",
         dump,
         2,

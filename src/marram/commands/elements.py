@@ -1,8 +1,8 @@
 """Helpers for the commands on collections: hashes, lists, sets, sorted sets and streams.
 
 They build the changes that add or remove elements, pick random elements, scan with a cursor, name
-Redis's encodings, and write a row in short form. A change to a collection consists of ops. Each
-op has a `kind`, such as ADD or POP_HEAD, and `items`.
+Redis's encodings, and write a declaration in short form. A change to a collection consists of ops.
+Each op has a `kind`, such as ADD or POP_HEAD, and `items`.
 
 Not here: the collections themselves, and their ops (foundation/coding/collections.py).
 Threading: pure functions.
@@ -239,7 +239,7 @@ def are_few_integers(members: Sequence[bytes], most: int = _INTEGERS_MAX) -> boo
         return False
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
 
 def flat(pairs: Iterable[tuple[bytes, Reply]]) -> list[Reply]:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import Args, CommandError, integer, invalid_time
 from marram.foundation.coding.batch import Batch, delete_of, expire
 from marram.foundation.coding.entry import MAX_MS, deadline_of
@@ -131,18 +131,18 @@ def pexpiretime(reader: KeyspaceReader, args: Args) -> int:
     return wall_time(entry.deadline_ms, reader.ahead_ms) or -1
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
 
-_row: Final = partial(row, "generic")
+_declare: Final = partial(declare, "generic")
 _expiring: Final = partial(
-    _row,
+    _declare,
     access="RW update",
     note="The options are those of 7.0; a time that has passed removes the key.",
 )
 _IF: Final = "[condition: NX|XX|GT|LT]"
 
-ROWS: Final = (
+COMMANDS: Final = (
     _expiring(
         "expire",
         expire_in_s,
@@ -178,7 +178,7 @@ ROWS: Final = (
         "Makes a key expire at a Unix time, in milliseconds.",
         since="2.6.0",
     ),
-    _row(
+    _declare(
         "ttl",
         ttl,
         2,
@@ -187,7 +187,7 @@ ROWS: Final = (
         "Gives a key's time to live, in seconds.",
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "pttl",
         pttl,
         2,
@@ -197,7 +197,7 @@ ROWS: Final = (
         since="2.6.0",
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "expiretime",
         expiretime,
         2,
@@ -206,7 +206,7 @@ ROWS: Final = (
         "Gives the Unix time at which a key expires, in seconds.",
         since="7.0.0",
     ),
-    _row(
+    _declare(
         "pexpiretime",
         pexpiretime,
         2,
@@ -215,7 +215,7 @@ ROWS: Final = (
         "Gives the Unix time at which a key expires, in milliseconds.",
         since="7.0.0",
     ),
-    _row(
+    _declare(
         "persist",
         persist,
         2,

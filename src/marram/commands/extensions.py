@@ -17,7 +17,7 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from marram.commands.call import MAX_ANSWER_BYTES as MAX_ANSWER_BYTES  # noqa: PLC0414
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import (
     SYNTAX,
     UNITS,
@@ -133,13 +133,13 @@ def cas(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     return Batch(1, write(reader, args[1], args[3], at_ms))
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
 
-_row: Final = partial(row, "marram", since="0.1.0", support=Support.OWN)
+_declare: Final = partial(declare, "marram", since="0.1.0", support=Support.OWN)
 
-ROWS: Final = (
-    _row(
+COMMANDS: Final = (
+    _declare(
         "scanrange",
         scanrange,
         -3,
@@ -150,7 +150,7 @@ ROWS: Final = (
         note='"" as a bound means none. Only an empty answer is the end of the range.',
         find_ranges=lambda args: [(args[1], args[2] or None)],
     ),
-    _row(
+    _declare(
         "cas",
         cas,
         -4,

@@ -25,7 +25,7 @@ from marram.commands.geohash import (
     ranges,
     text_of,
 )
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.long_double import of_float, to_text, whole
 from marram.commands.scores import score_of
 from marram.commands.sorted_sets import items_of, zadd
@@ -315,9 +315,9 @@ def _geosearch(reader: KeyspaceReader, args: Args, *, stores: bool) -> Reply | B
     raise CommandError(f"ERR exactly one of {either} can be specified for {name}")
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
-_row: Final = partial(row, "geo", since="3.2.0")
+_declare: Final = partial(declare, "geo", since="3.2.0")
 _UNIT: Final = "(M|KM|FT|MI)"
 _LIMIT: Final = "[COUNT count [ANY]]"
 _SHOWN: Final = "[WITHCOORD] [WITHDIST] [WITHHASH]"
@@ -340,11 +340,11 @@ def _keys_from(start: int, args: Args) -> list[int]:
     return found
 
 
-def _georadius_rows(name: str, where: str, arity: int, since: str) -> tuple[Command, ...]:
+def _declare_georadius(name: str, where: str, arity: int, since: str) -> tuple[Command, ...]:
     by_member = name.endswith("member")
     what = "Finds the members within a radius of " + ("another." if by_member else "a point.")
     return (
-        _row(
+        _declare(
             name,
             partial(_georadius, options=_STORES, by_member=by_member),
             arity,
@@ -355,7 +355,7 @@ def _georadius_rows(name: str, where: str, arity: int, since: str) -> tuple[Comm
             access="RO access, OW update",
             events=Events(added="georadiusstore"),
         ),
-        _row(
+        _declare(
             f"{name}_ro",
             partial(_georadius, options=_OPTIONS, by_member=by_member),
             arity,
@@ -367,8 +367,8 @@ def _georadius_rows(name: str, where: str, arity: int, since: str) -> tuple[Comm
     )
 
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "geoadd",
         geoadd,
         -5,
@@ -378,7 +378,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW update",
         events="zadd",
     ),
-    _row(
+    _declare(
         "geodist",
         geodist,
         -4,
@@ -386,7 +386,7 @@ ROWS: Final[tuple[Command, ...]] = (
         f"key member1 member2 [{_UNIT[1:-1]}]",
         "Gives the distance of two members.",
     ),
-    _row(
+    _declare(
         "geohash",
         geohash,
         -2,
@@ -394,7 +394,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "key [member...]",
         "Gives the positions of members as geohashes of 11 letters.",
     ),
-    _row(
+    _declare(
         "geopos",
         geopos,
         -2,
@@ -402,7 +402,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "key [member...]",
         "Gives the positions of members, in degrees.",
     ),
-    _row(
+    _declare(
         "geosearch",
         partial(_geosearch, stores=False),
         -7,
@@ -411,7 +411,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Finds the members within a circle or a box.",
         since="6.2.0",
     ),
-    _row(
+    _declare(
         "geosearchstore",
         partial(_geosearch, stores=True),
         -8,
@@ -423,6 +423,6 @@ ROWS: Final[tuple[Command, ...]] = (
         access="OW update, RO access",
         events=Events(added="geosearchstore"),
     ),
-    *_georadius_rows("georadius", "longitude latitude", -6, "3.2.10"),
-    *_georadius_rows("georadiusbymember", "member", -5, "3.2.10"),
+    *_declare_georadius("georadius", "longitude latitude", -6, "3.2.10"),
+    *_declare_georadius("georadiusbymember", "member", -5, "3.2.10"),
 )

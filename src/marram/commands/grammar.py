@@ -1,4 +1,4 @@
-"""How a command's row is written: row(), and the usage text that describes its arguments.
+"""How a command is declared: declare(), and the usage text that describes its arguments.
 
 A usage text reads like Redis's documentation:
 
@@ -14,7 +14,7 @@ A usage text reads like Redis's documentation:
 
 It is documentation for COMMAND DOCS, HELP and the shell; handlers do their own parsing.
 
-Not here: what a row's fields mean (spec.py); commands with subcommands (subcommands.py).
+Not here: what a declaration's fields mean (spec.py); commands with subcommands (subcommands.py).
 Threading: immutable values.
 """
 
@@ -43,7 +43,7 @@ _TYPES: Final = {name: type_ for type_, names in _NAMES.items() for name in name
 """The type of an argument by its name. Arguments that are not listed have the type "string"."""
 
 
-def row(
+def declare(
     group: str,
     name: str,
     run: Handler,
@@ -53,7 +53,7 @@ def row(
     summary: str,
     **facts: Any,
 ) -> Command:
-    """Build a command's row.
+    """Build a command's declaration.
 
     name: "client|list" for a subcommand, whose arity counts both names. words: its flags.
     facts: any further fields of Command. Two of them have other defaults here:

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Final
 
 from marram.commands.elements import add, take
-from marram.commands.grammar import EXPIRY, row
+from marram.commands.grammar import EXPIRY, declare
 from marram.commands.spec import (
     UNITS,
     Args,
@@ -257,15 +257,17 @@ def _hsetex_options(reader: KeyspaceReader, args: Args) -> tuple[bytes, bool, in
     raise wrong_arity("hsetex")
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
-_row: Final = partial(row, "hash", since="7.4.0", events=Events(added="hset", removed="hdel"))
+_declare: Final = partial(
+    declare, "hash", since="7.4.0", events=Events(added="hset", removed="hdel")
+)
 _FIELDS: Final = "FIELDS numfields field..."
 _IF: Final = f"[NX|XX|GT|LT] {_FIELDS}"
 _IN_S, _IN_MS, _AT_S, _AT_MS = (UNITS[name] for name in (b"EX", b"PX", b"EXAT", b"PXAT"))
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "hexpire",
         partial(_expire, unit=_IN_S),
         -6,
@@ -274,7 +276,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Sets the time to live of fields, in seconds.",
         access="RW access update",
     ),
-    _row(
+    _declare(
         "hpexpire",
         partial(_expire, unit=_IN_MS),
         -6,
@@ -283,7 +285,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Sets the time to live of fields, in milliseconds.",
         access="RW access update",
     ),
-    _row(
+    _declare(
         "hexpireat",
         partial(_expire, unit=_AT_S),
         -6,
@@ -292,7 +294,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Makes fields expire at a Unix time, in seconds.",
         access="RW access update",
     ),
-    _row(
+    _declare(
         "hpexpireat",
         partial(_expire, unit=_AT_MS),
         -6,
@@ -301,7 +303,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Makes fields expire at a Unix time, in ms.",
         access="RW access update",
     ),
-    _row(
+    _declare(
         "hpersist",
         hpersist,
         -5,
@@ -310,7 +312,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Removes the time to live of fields.",
         access="RW access update",
     ),
-    _row(
+    _declare(
         "httl",
         partial(_ttls, unit=_IN_S),
         -5,
@@ -318,7 +320,7 @@ ROWS: Final[tuple[Command, ...]] = (
         f"key {_FIELDS}",
         "Gives the time to live of fields, in seconds.",
     ),
-    _row(
+    _declare(
         "hpttl",
         partial(_ttls, unit=_IN_MS),
         -5,
@@ -326,7 +328,7 @@ ROWS: Final[tuple[Command, ...]] = (
         f"key {_FIELDS}",
         "Gives the time to live of fields, in milliseconds.",
     ),
-    _row(
+    _declare(
         "hexpiretime",
         partial(_ttls, unit=_AT_S),
         -5,
@@ -334,7 +336,7 @@ ROWS: Final[tuple[Command, ...]] = (
         f"key {_FIELDS}",
         "Gives the Unix time at which fields expire, in seconds.",
     ),
-    _row(
+    _declare(
         "hpexpiretime",
         partial(_ttls, unit=_AT_MS),
         -5,
@@ -342,7 +344,7 @@ ROWS: Final[tuple[Command, ...]] = (
         f"key {_FIELDS}",
         "Gives the Unix time at which fields expire, in milliseconds.",
     ),
-    _row(
+    _declare(
         "hgetdel",
         hgetdel,
         -5,
@@ -352,7 +354,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="8.0.0",
         access="RW access update",
     ),
-    _row(
+    _declare(
         "hgetex",
         hgetex,
         -5,
@@ -362,7 +364,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="8.0.0",
         access="RW access update",
     ),
-    _row(
+    _declare(
         "hsetex",
         hsetex,
         -6,

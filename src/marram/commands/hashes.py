@@ -19,7 +19,7 @@ from marram.commands.elements import (
     scanned,
     taking,
 )
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import (
     NOT_A_FLOAT,
     SYNTAX,
@@ -226,10 +226,10 @@ def hscan(reader: KeyspaceReader, args: Args) -> Reply:
     return [cursor, found if has_values else found[::2]]
 
 
-_row: Final = partial(row, "hash", since="2.0.0")
+_declare: Final = partial(declare, "hash", since="2.0.0")
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "hset",
         hset,
         -4,
@@ -238,7 +238,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Sets fields of a hash; gives how many are new.",
         access="RW update",
     ),
-    _row(
+    _declare(
         "hmset",
         hmset,
         -4,
@@ -248,7 +248,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW update",
         events="hset",
     ),
-    _row(
+    _declare(
         "hsetnx",
         hsetnx,
         4,
@@ -258,9 +258,11 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW insert",
         events="hset",
     ),
-    _row("hget", hget, 3, "fast readonly", "key field", "Gives a field's value."),
-    _row("hmget", hmget, -3, "fast readonly", "key field...", "Gives the values of some fields."),
-    _row(
+    _declare("hget", hget, 3, "fast readonly", "key field", "Gives a field's value."),
+    _declare(
+        "hmget", hmget, -3, "fast readonly", "key field...", "Gives the values of some fields."
+    ),
+    _declare(
         "hgetall",
         hgetall,
         2,
@@ -269,7 +271,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives all fields with their values.",
         tips="nondeterministic_output_order",
     ),
-    _row(
+    _declare(
         "hkeys",
         hkeys,
         2,
@@ -278,7 +280,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives the names of all fields.",
         tips="nondeterministic_output_order",
     ),
-    _row(
+    _declare(
         "hvals",
         hvals,
         2,
@@ -287,8 +289,8 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives the values of all fields.",
         tips="nondeterministic_output_order",
     ),
-    _row("hlen", hlen, 2, "fast readonly", "key", "Counts the fields.", access="RO"),
-    _row(
+    _declare("hlen", hlen, 2, "fast readonly", "key", "Counts the fields.", access="RO"),
+    _declare(
         "hexists",
         hexists,
         3,
@@ -297,7 +299,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Says whether a field is there.",
         access="RO",
     ),
-    _row(
+    _declare(
         "hstrlen",
         hstrlen,
         3,
@@ -307,8 +309,8 @@ ROWS: Final[tuple[Command, ...]] = (
         since="3.2.0",
         access="RO",
     ),
-    _row("hdel", hdel, -3, "fast write", "key field...", "Removes fields.", access="RW delete"),
-    _row(
+    _declare("hdel", hdel, -3, "fast write", "key field...", "Removes fields.", access="RW delete"),
+    _declare(
         "hincrby",
         hincrby,
         4,
@@ -317,7 +319,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Adds an integer to a field.",
         access="RW access update",
     ),
-    _row(
+    _declare(
         "hincrbyfloat",
         hincrbyfloat,
         4,
@@ -327,7 +329,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="2.6.0",
         access="RW access update",
     ),
-    _row(
+    _declare(
         "hrandfield",
         hrandfield,
         -2,
@@ -337,7 +339,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="6.2.0",
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "hscan",
         hscan,
         -3,

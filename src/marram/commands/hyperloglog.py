@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.hll_registers import (
     EMPTY,
     ESTIMATE_AT,
@@ -132,12 +132,12 @@ def _patches(reader: KeyspaceReader, key: bytes, sketch: Sketch) -> list[Change]
     return [patch(reader.keyspace, key, at, data[at : at + size]) for at, size in places]
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
-_row: Final = partial(row, "hyperloglog", since="2.8.9")
+_declare: Final = partial(declare, "hyperloglog", since="2.8.9")
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "pfadd",
         pfadd,
         -2,
@@ -147,7 +147,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW insert",
         events="pfadd",
     ),
-    _row(
+    _declare(
         "pfcount",
         pfcount,
         -2,
@@ -159,7 +159,7 @@ ROWS: Final[tuple[Command, ...]] = (
         events=Events(),
         may_replicate=True,
     ),
-    _row(
+    _declare(
         "pfmerge",
         pfmerge,
         -2,

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from marram.commands.elements import encoding
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import NO_SUCH_KEY, SYNTAX, Args, CommandError, Events, Support, integer
 from marram.commands.subcommands import container
 from marram.foundation.coding.batch import (
@@ -259,16 +259,16 @@ def object_refcount(reader: KeyspaceReader, args: Args) -> Reply:
     return 1 if reader.exists(args[2]) else None
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
 _PER_KEY: Final = "O(N) for N keys"
 _RENAMED: Final = Events(key_added="rename_to", key_removed="rename_from")
 
 
-_row: Final = partial(row, "generic")
+_declare: Final = partial(declare, "generic")
 
 _OBJECT: Final = (
-    _row(
+    _declare(
         "object|encoding",
         object_encoding,
         3,
@@ -283,7 +283,7 @@ _OBJECT: Final = (
         keymiss=False,
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "object|freq",
         object_freq,
         3,
@@ -296,7 +296,7 @@ _OBJECT: Final = (
         keymiss=False,
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "object|idletime",
         object_idletime,
         3,
@@ -312,7 +312,7 @@ _OBJECT: Final = (
         keymiss=False,
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "object|refcount",
         object_refcount,
         3,
@@ -327,8 +327,8 @@ _OBJECT: Final = (
     ),
 )
 
-ROWS: Final = (
-    _row(
+COMMANDS: Final = (
+    _declare(
         "del",
         delete_keys,
         -2,
@@ -339,7 +339,7 @@ ROWS: Final = (
         access="RM delete",
         tips="request_policy:multi_shard response_policy:agg_sum",
     ),
-    _row(
+    _declare(
         "unlink",
         delete_keys,
         -2,
@@ -351,7 +351,7 @@ ROWS: Final = (
         access="RM delete",
         tips="request_policy:multi_shard response_policy:agg_sum",
     ),
-    _row(
+    _declare(
         "exists",
         exists,
         -2,
@@ -362,7 +362,7 @@ ROWS: Final = (
         access="RO",
         tips="request_policy:multi_shard response_policy:agg_sum",
     ),
-    _row(
+    _declare(
         "touch",
         touch,
         -2,
@@ -374,7 +374,7 @@ ROWS: Final = (
         access="RO",
         tips="request_policy:multi_shard response_policy:agg_sum",
     ),
-    _row(
+    _declare(
         "type",
         type_,
         2,
@@ -383,7 +383,7 @@ ROWS: Final = (
         "Names the type of the value at a key.",
         access="RO",
     ),
-    _row(
+    _declare(
         "rename",
         rename,
         3,
@@ -395,7 +395,7 @@ ROWS: Final = (
         access="RW access delete, OW update",
         events=_RENAMED,
     ),
-    _row(
+    _declare(
         "renamenx",
         renamenx,
         3,
@@ -406,7 +406,7 @@ ROWS: Final = (
         access="RW access delete, OW insert",
         events=_RENAMED,
     ),
-    _row(
+    _declare(
         "copy",
         copy,
         -3,
@@ -420,7 +420,7 @@ ROWS: Final = (
         events=Events(key_added="copy_to"),
         run_in_cluster=partial(copy, in_cluster=True),
     ),
-    _row(
+    _declare(
         "move",
         move,
         3,
@@ -438,7 +438,7 @@ ROWS: Final = (
         _OBJECT,
         since="2.2.3",
     ),
-    row(
+    declare(
         "server",
         "flushdb",
         flushdb,
@@ -451,7 +451,7 @@ ROWS: Final = (
         changes_all=True,
         tips="request_policy:all_shards response_policy:all_succeeded",
     ),
-    row(
+    declare(
         "server",
         "flushall",
         flushall,
@@ -464,7 +464,7 @@ ROWS: Final = (
         changes_all=True,
         tips="request_policy:all_shards response_policy:all_succeeded",
     ),
-    row(
+    declare(
         "server",
         "swapdb",
         swapdb,

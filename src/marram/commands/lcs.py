@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, CommandError, integer
 from marram.commands.values import MAX_STRING_BYTES
 from marram.foundation.coding.entry import WrongType
@@ -195,8 +195,8 @@ def _runs(places: list[tuple[int, int]]) -> list[Match]:
     return runs
 
 
-ROWS: Final = (
-    row(
+COMMANDS: Final = (
+    declare(
         "string",
         "lcs",
         lcs,

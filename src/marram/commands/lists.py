@@ -22,7 +22,7 @@ from marram.commands.elements import (
     take,
     taking,
 )
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import NO_SUCH_KEY, SYNTAX, Args, Command, CommandError, Events, integer
 from marram.foundation.coding.batch import Batch, Change, changes_of, edit_of
 from marram.foundation.coding.collections import (
@@ -377,7 +377,7 @@ def _brpoplpush(context: BlockingContext, args: Args) -> object:
     return _blmove(context, [*args[:3], b"RIGHT", b"LEFT", args[3]])
 
 
-_row: Final = partial(row, "list")
+_declare: Final = partial(declare, "list")
 _TWO: Final = (1, 2, 1)
 
 
@@ -396,8 +396,8 @@ def _mpop_events(args: Args, at: int = 1) -> Events:
     return Events(removed=f"{_end_letter(args[counted_keys(args, at)[-1] + 1])}pop")
 
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "lpush",
         lpush,
         -3,
@@ -406,7 +406,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Prepends elements; gives the new length.",
         access="RW insert",
     ),
-    _row(
+    _declare(
         "rpush",
         rpush,
         -3,
@@ -415,7 +415,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Appends elements; gives the new length.",
         access="RW insert",
     ),
-    _row(
+    _declare(
         "lpushx",
         lpushx,
         -3,
@@ -426,7 +426,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW insert",
         events="lpush",
     ),
-    _row(
+    _declare(
         "rpushx",
         rpushx,
         -3,
@@ -437,7 +437,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW insert",
         events="rpush",
     ),
-    _row(
+    _declare(
         "lpop",
         lpop,
         -2,
@@ -446,7 +446,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Pops the first elements.",
         access="RW access delete",
     ),
-    _row(
+    _declare(
         "rpop",
         rpop,
         -2,
@@ -455,9 +455,9 @@ ROWS: Final[tuple[Command, ...]] = (
         "Pops the last elements.",
         access="RW access delete",
     ),
-    _row("llen", llen, 2, "fast readonly", "key", "Counts the elements.", access="RO"),
-    _row("lindex", lindex, 3, "readonly", "key index", "Gives the element at an index."),
-    _row(
+    _declare("llen", llen, 2, "fast readonly", "key", "Counts the elements.", access="RO"),
+    _declare("lindex", lindex, 3, "readonly", "key index", "Gives the element at an index."),
+    _declare(
         "lset",
         lset,
         4,
@@ -466,8 +466,8 @@ ROWS: Final[tuple[Command, ...]] = (
         "Replaces an element.",
         access="RW update",
     ),
-    _row("lrange", lrange, 4, "readonly", "key start stop", "Gives a range of elements."),
-    _row(
+    _declare("lrange", lrange, 4, "readonly", "key start stop", "Gives a range of elements."),
+    _declare(
         "ltrim",
         ltrim,
         4,
@@ -477,7 +477,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW delete",
         touch=_trim_nothing,
     ),
-    _row(
+    _declare(
         "lrem",
         lrem,
         4,
@@ -486,7 +486,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Removes elements that equal a value.",
         access="RW delete",
     ),
-    _row(
+    _declare(
         "linsert",
         linsert,
         5,
@@ -496,7 +496,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="2.2.0",
         access="RW insert",
     ),
-    _row(
+    _declare(
         "lpos",
         lpos,
         -3,
@@ -505,7 +505,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Says where an element is.",
         since="6.0.6",
     ),
-    _row(
+    _declare(
         "lmove",
         lmove,
         5,
@@ -517,7 +517,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW access delete, RW insert",
         events=_move_events,
     ),
-    _row(
+    _declare(
         "rpoplpush",
         rpoplpush,
         3,
@@ -529,7 +529,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW access delete, RW insert",
         events=Events(added="lpush", removed="rpop"),
     ),
-    _row(
+    _declare(
         "lmpop",
         lmpop,
         -4,
@@ -541,7 +541,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW access delete",
         events=_mpop_events,
     ),
-    _row(
+    _declare(
         "blpop",
         partial(_blpop, side=b"LEFT"),
         -3,
@@ -555,7 +555,7 @@ ROWS: Final[tuple[Command, ...]] = (
         events="lpop",
         complexity="O(N)",
     ),
-    _row(
+    _declare(
         "brpop",
         partial(_blpop, side=b"RIGHT"),
         -3,
@@ -569,7 +569,7 @@ ROWS: Final[tuple[Command, ...]] = (
         events="rpop",
         complexity="O(N)",
     ),
-    _row(
+    _declare(
         "blmove",
         _blmove,
         6,
@@ -583,7 +583,7 @@ ROWS: Final[tuple[Command, ...]] = (
         events=_move_events,
         complexity="O(N)",
     ),
-    _row(
+    _declare(
         "brpoplpush",
         _brpoplpush,
         4,
@@ -597,7 +597,7 @@ ROWS: Final[tuple[Command, ...]] = (
         events=Events(added="lpush", removed="rpop"),
         complexity="O(N)",
     ),
-    _row(
+    _declare(
         "blmpop",
         _blmpop,
         -5,

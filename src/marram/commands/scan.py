@@ -20,7 +20,7 @@ from hashlib import blake2b
 from typing import Final, NamedTuple, Protocol
 
 from marram.commands.glob import Glob
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.readable import Readable
 from marram.commands.spec import SYNTAX, Args, CommandError, KeyRange, integer, parse_cursor
 from marram.foundation.coding.live import TYPE_NAMES
@@ -212,8 +212,8 @@ def _parse_options(args: Args) -> _Options:
     return _Options(Glob(pattern), min(limit, _MAX_COUNT), type_)
 
 
-ROWS: Final = (
-    row(
+COMMANDS: Final = (
+    declare(
         "generic",
         "keys",
         keys,
@@ -226,7 +226,7 @@ ROWS: Final = (
         tips="nondeterministic_output_order request_policy:all_shards",
         control=True,
     ),
-    row(
+    declare(
         "generic",
         "scan",
         scan,

@@ -24,7 +24,7 @@ from marram.commands.elements import (
     take,
     taking,
 )
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, Support, integer
 from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import ADD, REMOVE, SET, Set
@@ -243,11 +243,11 @@ def sscan(reader: KeyspaceReader, args: Args) -> Reply:
     return list(scanned(args, set_.count(), set_.names, _LISTED_MAX))
 
 
-_row: Final = partial(row, "set")
+_declare: Final = partial(declare, "set")
 _MANY: Final = (1, -1, 1)
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "sadd",
         sadd,
         -3,
@@ -256,8 +256,10 @@ ROWS: Final[tuple[Command, ...]] = (
         "Adds members to a set; gives how many are new.",
         access="RW insert",
     ),
-    _row("srem", srem, -3, "fast write", "key member...", "Removes members.", access="RW delete"),
-    _row(
+    _declare(
+        "srem", srem, -3, "fast write", "key member...", "Removes members.", access="RW delete"
+    ),
+    _declare(
         "sretain",
         sretain,
         -2,
@@ -269,8 +271,8 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW delete",
         events=Events(removed="srem"),
     ),
-    _row("scard", scard, 2, "fast readonly", "key", "Counts the members.", access="RO"),
-    _row(
+    _declare("scard", scard, 2, "fast readonly", "key", "Counts the members.", access="RO"),
+    _declare(
         "sismember",
         sismember,
         3,
@@ -279,7 +281,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Says whether something is a member.",
         access="RO",
     ),
-    _row(
+    _declare(
         "smismember",
         smismember,
         -3,
@@ -288,7 +290,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "SISMEMBER for several.",
         since="6.2.0",
     ),
-    _row(
+    _declare(
         "smembers",
         smembers,
         2,
@@ -297,7 +299,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives all members.",
         tips="nondeterministic_output_order",
     ),
-    _row(
+    _declare(
         "smove",
         smove,
         4,
@@ -308,7 +310,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW access delete, RW insert",
         events=Events(added="sadd", removed="srem"),
     ),
-    _row(
+    _declare(
         "sunion",
         partial(_combined, combine=_union),
         -2,
@@ -317,7 +319,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives the union of sets.",
         tips="nondeterministic_output_order",
     ),
-    _row(
+    _declare(
         "sinter",
         partial(_combined, combine=intersection),
         -2,
@@ -326,7 +328,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives the intersection of sets.",
         tips="nondeterministic_output_order",
     ),
-    _row(
+    _declare(
         "sdiff",
         partial(_combined, combine=difference),
         -2,
@@ -335,7 +337,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives the difference of sets.",
         tips="nondeterministic_output_order",
     ),
-    _row(
+    _declare(
         "sunionstore",
         partial(_stored, combine=_union),
         -3,
@@ -346,7 +348,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="OW update, RO access",
         events=Events(added="sunionstore"),
     ),
-    _row(
+    _declare(
         "sinterstore",
         partial(_stored, combine=intersection),
         -3,
@@ -357,7 +359,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW update, RO access",
         events=Events(added="sinterstore"),
     ),
-    _row(
+    _declare(
         "sdiffstore",
         partial(_stored, combine=difference),
         -3,
@@ -368,7 +370,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="OW update, RO access",
         events=Events(added="sdiffstore"),
     ),
-    _row(
+    _declare(
         "sintercard",
         sintercard,
         -3,
@@ -379,7 +381,7 @@ ROWS: Final[tuple[Command, ...]] = (
         keys=(0, 0, 0),
         find_keys=counted_keys,
     ),
-    _row(
+    _declare(
         "spop",
         spop,
         -2,
@@ -389,7 +391,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW access delete",
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "srandmember",
         srandmember,
         -2,
@@ -398,7 +400,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives members at random.",
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "sscan",
         sscan,
         -3,

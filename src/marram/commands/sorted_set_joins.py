@@ -14,7 +14,7 @@ from marram.commands.elements import (
     counted_keys,
     store,
 )
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.scores import (
     score_of,
 )
@@ -135,9 +135,9 @@ def zintercard(reader: KeyspaceReader, args: Args) -> Reply:
     return len(intersection([_set_at(reader, key) for key in keys], limit_of(rest)))
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
-_row: Final = partial(row, "sorted-set")
+_declare: Final = partial(declare, "sorted-set")
 _JOIN: Final = "numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM|MIN|MAX)]"
 
 
@@ -147,8 +147,8 @@ def _destination_and_keys(args: Args) -> list[int]:
     return [1, *keys] if keys else []
 
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "zunion",
         _join_shown,
         -3,
@@ -158,7 +158,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="6.2.0",
         find_keys=counted_keys,
     ),
-    _row(
+    _declare(
         "zinter",
         _join_shown,
         -3,
@@ -168,7 +168,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="6.2.0",
         find_keys=counted_keys,
     ),
-    _row(
+    _declare(
         "zdiff",
         _join_shown,
         -3,
@@ -178,7 +178,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="6.2.0",
         find_keys=counted_keys,
     ),
-    _row(
+    _declare(
         "zunionstore",
         _join_stored,
         -4,
@@ -190,7 +190,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="OW update, RO access",
         events=Events(added="zunionstore"),
     ),
-    _row(
+    _declare(
         "zinterstore",
         _join_stored,
         -4,
@@ -202,7 +202,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="OW update, RO access",
         events=Events(added="zinterstore"),
     ),
-    _row(
+    _declare(
         "zdiffstore",
         _join_stored,
         -4,
@@ -214,7 +214,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="OW update, RO access",
         events=Events(added="zdiffstore"),
     ),
-    _row(
+    _declare(
         "zintercard",
         zintercard,
         -3,

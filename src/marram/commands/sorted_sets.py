@@ -27,7 +27,7 @@ from marram.commands.elements import (
     store,
     taking,
 )
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.lists import mpop_options
 from marram.commands.scores import (
     Range,
@@ -440,9 +440,9 @@ def zscan(reader: KeyspaceReader, args: Args) -> Reply:
     return [cursor, flat(zip(found, map(format_double, scores), strict=True))]
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
-_row: Final = partial(row, "sorted-set")
+_declare: Final = partial(declare, "sorted-set")
 _ALL_OPTIONS: Final = (b"BYSCORE", b"BYLEX", b"REV", b"LIMIT", b"WITHSCORES")
 _SCORE_OPTIONS: Final = (b"LIMIT", b"WITHSCORES")
 
@@ -472,8 +472,8 @@ def _mpop_events(args: Args, at: int = 1) -> Events:
     return Events(removed=f"zpop{side.decode().lower()}")
 
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "zadd",
         zadd,
         -4,
@@ -485,7 +485,7 @@ ROWS: Final[tuple[Command, ...]] = (
         find_access=_zadd_access,
         events=_zadd_events,
     ),
-    _row(
+    _declare(
         "zincrby",
         zincrby,
         4,
@@ -496,13 +496,13 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW access update",
         events="zincr",
     ),
-    _row(
+    _declare(
         "zcard", zcard, 2, "fast readonly", "key", "Counts the members.", since="1.2.0", access="RO"
     ),
-    _row(
+    _declare(
         "zscore", zscore, 3, "fast readonly", "key member", "Gives a member's score.", since="1.2.0"
     ),
-    _row(
+    _declare(
         "zmscore",
         zmscore,
         -3,
@@ -511,7 +511,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives several scores.",
         since="6.2.0",
     ),
-    _row(
+    _declare(
         "zrank",
         zrank,
         -3,
@@ -520,7 +520,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives a member's rank, lowest first.",
         since="2.0.0",
     ),
-    _row(
+    _declare(
         "zrevrank",
         zrevrank,
         -3,
@@ -529,7 +529,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives a member's rank, highest first.",
         since="2.0.0",
     ),
-    _row(
+    _declare(
         "zcount",
         zcount,
         4,
@@ -538,7 +538,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Counts the members of a range of scores.",
         since="2.0.0",
     ),
-    _row(
+    _declare(
         "zlexcount",
         zlexcount,
         4,
@@ -547,7 +547,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Counts the members of a range of names.",
         since="2.8.9",
     ),
-    _row(
+    _declare(
         "zrange",
         zrange,
         -4,
@@ -556,7 +556,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives the members of a range.",
         since="1.2.0",
     ),
-    _row(
+    _declare(
         "zrevrange",
         _range_of(reverse=True, allowed=(b"WITHSCORES",)),
         -4,
@@ -565,7 +565,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives a range, the greatest score first.",
         since="1.2.0",
     ),
-    _row(
+    _declare(
         "zrangebyscore",
         _range_of(b"BYSCORE", allowed=_SCORE_OPTIONS),
         -4,
@@ -574,7 +574,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives a range of scores.",
         since="1.0.5",
     ),
-    _row(
+    _declare(
         "zrevrangebyscore",
         _range_of(b"BYSCORE", reverse=True, allowed=_SCORE_OPTIONS),
         -4,
@@ -583,7 +583,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives a range of scores, the greatest first.",
         since="2.2.0",
     ),
-    _row(
+    _declare(
         "zrangebylex",
         _range_of(b"BYLEX", allowed=(b"LIMIT",)),
         -4,
@@ -592,7 +592,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives a range of names.",
         since="2.8.9",
     ),
-    _row(
+    _declare(
         "zrevrangebylex",
         _range_of(b"BYLEX", reverse=True, allowed=(b"LIMIT",)),
         -4,
@@ -601,7 +601,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives a range of names, the last first.",
         since="2.8.9",
     ),
-    _row(
+    _declare(
         "zrangestore",
         zrangestore,
         -5,
@@ -613,7 +613,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="OW update, RO access",
         events=Events(added="zrangestore"),
     ),
-    _row(
+    _declare(
         "zrem",
         zrem,
         -3,
@@ -623,7 +623,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="1.2.0",
         access="RW delete",
     ),
-    _row(
+    _declare(
         "zremrangebyrank",
         partial(_remove_range, by=b""),
         4,
@@ -633,7 +633,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="2.0.0",
         access="RW delete",
     ),
-    _row(
+    _declare(
         "zremrangebyscore",
         partial(_remove_range, by=b"BYSCORE"),
         4,
@@ -643,7 +643,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="1.2.0",
         access="RW delete",
     ),
-    _row(
+    _declare(
         "zremrangebylex",
         partial(_remove_range, by=b"BYLEX"),
         4,
@@ -653,7 +653,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="2.8.9",
         access="RW delete",
     ),
-    _row(
+    _declare(
         "zpopmin",
         zpopmin,
         -2,
@@ -663,7 +663,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="5.0.0",
         access="RW access delete",
     ),
-    _row(
+    _declare(
         "zpopmax",
         zpopmax,
         -2,
@@ -673,7 +673,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="5.0.0",
         access="RW access delete",
     ),
-    _row(
+    _declare(
         "zmpop",
         zmpop,
         -4,
@@ -685,7 +685,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW access delete",
         events=_mpop_events,
     ),
-    _row(
+    _declare(
         "bzpopmin",
         partial(_bzpop, side=b"MIN"),
         -3,
@@ -698,7 +698,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW access delete",
         events="zpopmin",
     ),
-    _row(
+    _declare(
         "bzpopmax",
         partial(_bzpop, side=b"MAX"),
         -3,
@@ -711,7 +711,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW access delete",
         events="zpopmax",
     ),
-    _row(
+    _declare(
         "bzmpop",
         _bzmpop,
         -5,
@@ -725,7 +725,7 @@ ROWS: Final[tuple[Command, ...]] = (
         events=partial(_mpop_events, at=2),
         complexity="O(N)",
     ),
-    _row(
+    _declare(
         "zrandmember",
         zrandmember,
         -2,
@@ -735,7 +735,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="6.2.0",
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "zscan",
         zscan,
         -3,

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from marram.commands.elements import store
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.scores import score_of
 from marram.commands.spec import (
     SYNTAX,
@@ -197,14 +197,14 @@ def _ranges(args: Args) -> list[KeyRange]:
     return [(b"", None)] if any(b"*" in pattern for _, pattern in _patterns(args)) else []
 
 
-_row: Final = partial(row, "generic")
+_declare: Final = partial(declare, "generic")
 _USAGE: Final = "key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC|DESC] [ALPHA]"
 _TIME: Final = "O(N+M*log(M)) for N elements, of which M are given"
 # The first spec is for the key to sort, and the second for the keys that BY and GET read.
 _READ_SPECS: Final = (KeySpec("RO access", 1), KeySpec("RO access"))
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "sort",
         sort,
         -2,
@@ -220,7 +220,7 @@ ROWS: Final[tuple[Command, ...]] = (
         find_patterns=_patterns,
         categories="set sortedset list dangerous",
     ),
-    _row(
+    _declare(
         "sort_ro",
         sort,
         -2,

@@ -1,6 +1,6 @@
-"""What a command is: its row in the command table, its handler, and helpers to parse arguments.
+"""What a command is: its declaration, its handler, and helpers to parse arguments.
 
-A row (Command) holds all facts about one command. There are two kinds of handler.
+A declaration (Command) holds all facts about one command. There are two kinds of handler.
 
 A data handler is a pure function of a reader of the store and the arguments:
 
@@ -21,9 +21,9 @@ A control handler deals with sessions, configuration or administration. It gets 
 args[0] is the command's name as the client sent it, and the arity has been checked. A handler
 rejects a call by raising CommandError, whose text is the error reply. Nothing is changed then (P7).
 
-Not here: the rows themselves. Each family of commands has them in its module, and
+Not here: the declarations themselves. Each family of commands has them in its module, and
 server/control/table.py collects them.
-Threading: rows are immutable after import; handlers run on the thread that owns the store.
+Threading: declarations are immutable after import; handlers run on the thread that owns the store.
 """
 
 from __future__ import annotations
@@ -145,10 +145,11 @@ class ChannelArgs:
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """A row of the command table: all that the server knows about one command.
+    """A declaration: all that the server knows about one command.
 
-    Dispatch, COMMAND, the ACL check, keyspace notifications and cluster routing read the row, and
-    keep no lists of command names. Most fields have a default that suits most commands.
+    Dispatch, COMMAND, the ACL check, keyspace notifications and cluster routing read the
+    declaration, and keep no lists of command names. Most fields have a default that suits most
+    commands.
     """
 
     name: str  # in lower case; a subcommand's is "client|list"
@@ -179,7 +180,7 @@ class Command:
     # What it does to its keys, in the flags of Redis's key specifications: one of RO, RW, OW
     # (overwrites) and RM (removes), then any of access (reveals the value), insert, update and
     # delete. Commas separate the keys, and the last part holds for all further keys:
-    # "OW update, RO access". A row that writes keys must state it. Default: "RO access".
+    # "OW update, RO access". A command that writes keys must state it. Default: "RO access".
     access: str = ""
     # Replaces `access` where the options decide, or where Redis's flags ask too little; returns its
     # parts. Only the ACL check uses it.
@@ -273,9 +274,9 @@ class Command:
         return Events(added=name, removed=name)
 
 
-def named(rows: Sequence[Command], name: str) -> Command:
-    """Return the row with this name."""
-    return next(row for row in rows if row.name == name)
+def named(commands: Sequence[Command], name: str) -> Command:
+    """Return the declaration with this name."""
+    return next(command for command in commands if command.name == name)
 
 
 def with_access(indexes: list[int], parts: list[str]) -> list[tuple[int, str]]:

@@ -2,7 +2,7 @@
 
 Not here: adding, reading and claiming entries (streams.py), and the layout of XINFO's replies
 (stream_info.py).
-Threading: pure handlers, which the rows wrap as control handlers.
+Threading: pure handlers, which the declarations wrap as control handlers.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from marram.commands import stream_info
 from marram.commands.context import BlockingContext
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, integer
 from marram.commands.stream_ids import (
     id_of,
@@ -159,7 +159,7 @@ def _xinfo_consumers(reader: KeyspaceReader, args: Args) -> Reply:
     return stream_info.of_consumers(_known_group(reader, args)[1], wall_ms(reader))
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
 
 _OnView = Callable[[KeyspaceReader, Args], Reply | Batch]
@@ -169,7 +169,7 @@ def _sub(
     name: str, run: _OnView, arity: int, words: str, usage: str, summary: str, **facts: Any
 ) -> Command:
     since = "6.2.0" if name.endswith("createconsumer") else "5.0.0"
-    return row(
+    return declare(
         "stream",
         name,
         _on_reader(run),
@@ -197,7 +197,7 @@ def _on_reader(run: _OnView) -> Callable[[BlockingContext, Args], Reply]:
     return handler
 
 
-ROWS: Final[tuple[Command, ...]] = (
+COMMANDS: Final[tuple[Command, ...]] = (
     container(
         "xgroup",
         "stream",

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from marram.commands.context import Attempt, Awaited, MustWait
 from marram.commands.elements import adding
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import (
     SYNTAX,
     Args,
@@ -631,9 +631,9 @@ def xautoclaim(reader: KeyspaceReader, args: Args) -> Batch:
     )
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
-_row: Final = partial(row, "stream", since="5.0.0")
+_declare: Final = partial(declare, "stream", since="5.0.0")
 _TRIM: Final = "(MAXLEN|MINID) [=|~] threshold [LIMIT count]"
 # Reading and claiming cause a keyspace notification only if they create a consumer.
 _NEW_CONSUMER: Final = Events(added="xgroup-createconsumer")
@@ -649,8 +649,8 @@ def _streams_specs(index: int) -> tuple[KeySpec, ...]:
     return (KeySpec("RO access", index, "STREAMS", last=-1, limit=2),)
 
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "xadd",
         xadd,
         -5,
@@ -661,8 +661,8 @@ ROWS: Final[tuple[Command, ...]] = (
         events=Events(added="xadd", removed="xtrim"),
         tips="nondeterministic_output",
     ),
-    _row("xlen", xlen, 2, "fast readonly", "key", "Counts the entries.", access="RO"),
-    _row(
+    _declare("xlen", xlen, 2, "fast readonly", "key", "Counts the entries.", access="RO"),
+    _declare(
         "xrange",
         partial(_range, reverse=False),
         -4,
@@ -670,7 +670,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "key start end [COUNT count]",
         "Gives a range of entries.",
     ),
-    _row(
+    _declare(
         "xrevrange",
         partial(_range, reverse=True),
         -4,
@@ -678,8 +678,8 @@ ROWS: Final[tuple[Command, ...]] = (
         "key end start [COUNT count]",
         "Gives a range of entries, the last first.",
     ),
-    _row("xdel", xdel, -3, "fast write", "key id...", "Removes entries.", access="RW delete"),
-    _row(
+    _declare("xdel", xdel, -3, "fast write", "key id...", "Removes entries.", access="RW delete"),
+    _declare(
         "xtrim",
         xtrim,
         -4,
@@ -689,7 +689,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW delete",
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "xsetid",
         xsetid,
         -3,
@@ -698,7 +698,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Sets the last id.",
         access="RW update",
     ),
-    _row(
+    _declare(
         "xread",
         xread,
         -4,
@@ -708,7 +708,7 @@ ROWS: Final[tuple[Command, ...]] = (
         find_keys=_streams_keys,
         key_specs=_streams_specs(1),
     ),
-    _row(
+    _declare(
         "xreadgroup",
         xreadgroup,
         -7,
@@ -721,7 +721,7 @@ ROWS: Final[tuple[Command, ...]] = (
         events=_NEW_CONSUMER,
         key_specs=_streams_specs(4),
     ),
-    _row(
+    _declare(
         "xack",
         xack,
         -4,
@@ -732,7 +732,7 @@ ROWS: Final[tuple[Command, ...]] = (
         events=_NEW_CONSUMER,
         keymiss=True,
     ),
-    _row(
+    _declare(
         "xpending",
         xpending,
         -3,
@@ -741,7 +741,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Lists the entries that are not acknowledged.",
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "xclaim",
         xclaim,
         -6,
@@ -755,7 +755,7 @@ ROWS: Final[tuple[Command, ...]] = (
         keymiss=True,
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "xautoclaim",
         xautoclaim,
         -6,

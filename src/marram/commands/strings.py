@@ -15,7 +15,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.commands.grammar import EXPIRY, row
+from marram.commands.grammar import EXPIRY, declare
 from marram.commands.spec import (
     SYNTAX,
     UNITS,
@@ -301,7 +301,7 @@ def delex(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     return delete_of(1, reader.keyspace, args[1]) if exists else 0
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- declarations ----------------------------------------------------------------------------------
 
 
 def _set_access(args: Args) -> list[str]:
@@ -320,10 +320,10 @@ def _set_events(args: Args) -> Events:
     return Events(added="set", expire=b"KEEPTTL" not in [word.upper() for word in args[3:]])
 
 
-_row: Final = partial(row, "string")
+_declare: Final = partial(declare, "string")
 
-ROWS: Final = (
-    _row(
+COMMANDS: Final = (
+    _declare(
         "set",
         set_,
         -3,
@@ -337,8 +337,8 @@ ROWS: Final = (
         find_access=_set_access,
         events=_set_events,
     ),
-    _row("get", get, 2, "readonly fast", "key", "Gives the string at a key.", counts_hits=True),
-    _row(
+    _declare("get", get, 2, "readonly fast", "key", "Gives the string at a key.", counts_hits=True),
+    _declare(
         "getdel",
         getdel,
         2,
@@ -350,7 +350,7 @@ ROWS: Final = (
         keymiss=True,
         counts_hits=True,
     ),
-    _row(
+    _declare(
         "getex",
         getex,
         -2,
@@ -362,7 +362,7 @@ ROWS: Final = (
         keymiss=True,
         counts_hits=True,
     ),
-    _row(
+    _declare(
         "getset",
         getset,
         3,
@@ -372,7 +372,7 @@ ROWS: Final = (
         access="RW access update",
         keymiss=True,
     ),
-    _row(
+    _declare(
         "setnx",
         setnx,
         3,
@@ -381,7 +381,7 @@ ROWS: Final = (
         "Stores a string where the key does not exist.",
         access="OW insert",
     ),
-    _row(
+    _declare(
         "setex",
         setex,
         4,
@@ -393,7 +393,7 @@ ROWS: Final = (
         access="OW update",
         events=Events(added="set", expire=True),
     ),
-    _row(
+    _declare(
         "psetex",
         psetex,
         4,
@@ -405,7 +405,7 @@ ROWS: Final = (
         access="OW update",
         events=Events(added="set", expire=True),
     ),
-    _row(
+    _declare(
         "mget",
         mget,
         -2,
@@ -416,7 +416,7 @@ ROWS: Final = (
         tips="request_policy:multi_shard",
         counts_hits=True,
     ),
-    _row(
+    _declare(
         "mset",
         mset,
         -3,
@@ -429,7 +429,7 @@ ROWS: Final = (
         access="OW update",
         tips="request_policy:multi_shard response_policy:all_succeeded",
     ),
-    _row(
+    _declare(
         "msetnx",
         msetnx,
         -3,
@@ -442,7 +442,7 @@ ROWS: Final = (
         access="OW insert",
         tips="request_policy:multi_shard response_policy:agg_min",
     ),
-    _row(
+    _declare(
         "append",
         append,
         3,
@@ -454,7 +454,7 @@ ROWS: Final = (
         access="RW insert",
         events="append",
     ),
-    _row(
+    _declare(
         "strlen",
         strlen,
         2,
@@ -464,7 +464,7 @@ ROWS: Final = (
         since="2.2.0",
         access="RO",
     ),
-    _row(
+    _declare(
         "getrange",
         getrange,
         4,
@@ -474,7 +474,7 @@ ROWS: Final = (
         since="2.4.0",
         complexity="O(N) for N bytes given",
     ),
-    _row(
+    _declare(
         "substr",
         getrange,
         4,
@@ -483,7 +483,7 @@ ROWS: Final = (
         "Gives part of a string; the old name of GETRANGE.",
         complexity="O(N) for N bytes given",
     ),
-    _row(
+    _declare(
         "setrange",
         setrange,
         4,
@@ -495,7 +495,7 @@ ROWS: Final = (
         access="RW update",
         events="setrange",
     ),
-    _row(
+    _declare(
         "delex",
         delex,
         -2,

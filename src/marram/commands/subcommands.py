@@ -1,9 +1,10 @@
-"""Builds the rows of commands with subcommands, such as CLIENT LIST and CONFIG GET.
+"""Declares commands with subcommands, such as CLIENT LIST and CONFIG GET.
 
 As in Redis, the command that holds the subcommands is called a container. Each container gets a
-HELP subcommand, whose text is generated from the rows.
+HELP subcommand, whose text is generated from the declarations.
 
-Not here: dispatch. The node runs the subcommand's row with all arguments, including both names.
+Not here: dispatch. The node runs the subcommand's declaration with all arguments, including both
+names.
 Threading: immutable values after import.
 """
 
@@ -14,7 +15,7 @@ from functools import partial
 from textwrap import wrap
 from typing import Any, Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import Arg, Args, Command, CommandError, Handler
 from marram.foundation.protocol.replies import Reply, Simple
 
@@ -25,7 +26,7 @@ def container(
     name: str,
     group: str,
     summary: str,
-    rows: tuple[Command, ...],
+    subcommands: tuple[Command, ...],
     *,
     since: str = "1.0.0",
     bare: Handler | None = None,
@@ -33,13 +34,13 @@ def container(
     uses_data: bool = False,
     **facts: Any,
 ) -> Command:
-    """Build the row that holds the subcommands `rows`, and add a HELP subcommand.
+    """Declare a command that has `subcommands`, and add a HELP subcommand.
 
     bare: the handler for the name alone, if that is a command. words: its flags. uses_data: as in
     Command, and it holds for all subcommands too. facts: any further fields of Command.
     """
-    lines = help_lines(name, rows, bare_summary=summary if bare is not None else "")
-    help_row = row(
+    lines = help_lines(name, subcommands, bare_summary=summary if bare is not None else "")
+    help_command = declare(
         group,
         f"{name}|help",
         partial(_help, tuple(map(Simple, lines))),
@@ -50,8 +51,11 @@ def container(
         since=max(since, "5.0.0"),
         control=True,
     )
-    rows = tuple(replace(each, uses_data=True) if uses_data else each for each in (*rows, help_row))
-    return row(
+    subcommands = tuple(
+        replace(each, uses_data=True) if uses_data else each
+        for each in (*subcommands, help_command)
+    )
+    return declare(
         group,
         name,
         bare or _unreachable,
@@ -62,7 +66,7 @@ def container(
         since=since,
         complexity="Depends on subcommand.",
         control=True,
-        subcommands=rows,
+        subcommands=subcommands,
         uses_data=uses_data,
         **facts,
     )
@@ -77,12 +81,12 @@ def unfitting(args: Args) -> CommandError:
     )
 
 
-def help_lines(name: str, rows: tuple[Command, ...], bare_summary: str = "") -> list[str]:
+def help_lines(name: str, subcommands: tuple[Command, ...], bare_summary: str = "") -> list[str]:
     """The lines of a container's HELP."""
     lines = [f"{name.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
     if bare_summary:
         lines += ["(no subcommand)", *_indented(bare_summary)]
-    for each in rows:
+    for each in subcommands:
         word = each.name.partition("|")[2].upper()
         lines.append(" ".join([word, *map(usage, each.args)]))
         lines += _indented(each.summary)

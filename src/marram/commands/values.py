@@ -1,7 +1,7 @@
 """Helpers for commands on strings: reading one with its deadline, writing one, and the size limit.
 
-Not here: the store's own limits on keys and values. The node checks those, on the keys that a row
-names and the changes that a handler returns.
+Not here: the store's own limits on keys and values. The node checks those, on the keys that a
+declaration names and the changes that a handler returns.
 Threading: pure functions.
 """
 

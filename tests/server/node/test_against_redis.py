@@ -187,7 +187,7 @@ def described(entry: list[Any]) -> dict[str, Any]:
 def test_every_command_is_described_as_redis_describes_it(
     redis: Connection, client: Client
 ) -> None:
-    names = [row.name.encode() for top in TABLE.values() for row in (top, *top.subcommands)]
+    names = [command.name.encode() for top in TABLE.values() for command in (top, *top.subcommands)]
     theirs = redis.ask(b"COMMAND", b"INFO", *names)
     shared = [name for name, entry in zip(names, theirs, strict=True) if entry is not None]
     assert len(shared) > 150

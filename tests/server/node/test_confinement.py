@@ -87,11 +87,11 @@ def drawn(parts: Sequence[Arg], kind: str, random: Random) -> Iterator[str]:
             yield random.choice(TEXTS if part.type in ("string", "pattern") else NUMBERS)
 
 
-def calls_of(row: Command, random: Random) -> Iterator[list[str]]:
-    name = row.name.upper().split("|")
-    for _ in range(deep(100) if row.args else 1):
-        yield [*name, *drawn(row.args, row.group, random)]
-    kind = row.group if row.group in FILLS else "string"
+def calls_of(command: Command, random: Random) -> Iterator[list[str]]:
+    name = command.name.upper().split("|")
+    for _ in range(deep(100) if command.args else 1):
+        yield [*name, *drawn(command.args, command.group, random)]
+    kind = command.group if command.group in FILLS else "string"
     for words in (call.split() for call in HARD.replace("\n", "|").split("|")):
         if words[: len(name)] == name:
             for owner in OWNERS:
@@ -100,7 +100,7 @@ def calls_of(row: Command, random: Random) -> Iterator[list[str]]:
                 yield [key if w == "K" else next(bounds) if w == "G" else w for w in words]
 
 
-def breaches(world: World, rules: str, rows: Sequence[Command], way: str) -> set[str]:
+def breaches(world: World, rules: str, commands: Sequence[Command], way: str) -> set[str]:
     """The commands by which a user with these rules sees or changes what RULES do not allow."""
     admin, random, found = world.client(), Random(1), set[str]()
     user(world, rules)
@@ -114,16 +114,16 @@ def breaches(world: World, rules: str, rows: Sequence[Command], way: str) -> set
     def state() -> list[Any]:
         return [(admin("DUMP", key), admin("PTTL", key)) for key in (*kept, *named)]
 
-    for row in rows:
+    for command in commands:
         if before is None:
             fill(admin, OWNERS)
             admin("MSET", *(word for key in named for word in (key, HIDDEN)))
             before = state()
-        for words in calls_of(row, random):
+        for words in calls_of(command, random):
             client, last = world.client(3), world.store.last
             client("AUTH", "ann", "pw")
             client("CLIENT", "SETINFO", "LIB-NAME", "marram")
-            if row.name.startswith(("snapshot", "commitat")):
+            if command.name.startswith(("snapshot", "commitat")):
                 client("SNAPSHOT", "OPEN")
             shown = [call(client, words, way)]
             has_written = world.store.last != last
@@ -136,9 +136,9 @@ def breaches(world: World, rules: str, rows: Sequence[Command], way: str) -> set
                 shown += [admin("DUMP", key) for key in admin("KEYS", "mine:*")]
                 fill(admin, ["mine", "out"])
             if HIDDEN in repr(shown):
-                found.add(row.name)
+                found.add(command.name)
         if state() != before:
-            found.add(row.name)
+            found.add(command.name)
             before = None
     return found
 
@@ -163,7 +163,11 @@ def call(client: Client, words: list[str], way: str) -> Any:
     return client(*words)
 
 
-OPEN_ROWS = [row for row in LEAVES if "admin" not in categories(row) and row.name != "migrate"]
+OPEN_COMMANDS = [
+    command
+    for command in LEAVES
+    if "admin" not in categories(command) and command.name != "migrate"
+]
 """MIGRATE would open connections. A test below has its keys."""
 
 
@@ -171,7 +175,7 @@ OPEN_ROWS = [row for row in LEAVES if "admin" not in categories(row) and row.nam
 @pytest.mark.parametrize("way", ["alone", "multi", pytest.param("script", marks=needs_lua)])
 def test_no_command_outside_admin_shows_or_changes_other_keys(way: str) -> None:
     world = leader() if way == "alone" else World()
-    assert breaches(world, RULES, OPEN_ROWS, way) == set()
+    assert breaches(world, RULES, OPEN_COMMANDS, way) == set()
     world.store.close()
 
 
@@ -180,14 +184,18 @@ def test_the_search_finds_what_a_user_with_all_keys_can_do() -> None:
     world = leader()
     names = {"scan", "keys", "flushdb", "sort_ro", "changes", "commitat", "xclaim", "psubscribe"}
     names |= {"client|tracking", "cluster|getkeysinslot", "copy", "dump", "xreadgroup"}
-    rows = [row for row in OPEN_ROWS if row.name in names]
-    assert breaches(world, "~* &* +@all", rows, "alone") == names
+    commands = [command for command in OPEN_COMMANDS if command.name in names]
+    assert breaches(world, "~* &* +@all", commands, "alone") == names
     world.store.close()
 
 
 def test_every_command_that_writes_without_naming_keys_needs_a_rule_that_names_it() -> None:
-    keyless = [row for row in OPEN_ROWS if row.writes and not (row.keys[0] or row.find_keys)]
-    assert keyless == [row for row in LEAVES if row.changes_all]
+    keyless = [
+        command
+        for command in OPEN_COMMANDS
+        if command.writes and not (command.keys[0] or command.find_keys)
+    ]
+    assert keyless == [command for command in LEAVES if command.changes_all]
 
 
 @pytest.mark.parametrize(

@@ -152,10 +152,11 @@ def test_the_recommended_rules_allow_no_write_beyond_a_users_keys(net: Net) -> N
     ann = world.node.users.get("ann")
     assert ann is not None
     allowed = {
-        row.name
+        command.name
         for each in world.node.commands
-        for row in (each, *each.subcommands)
-        if row.writes and ann.denies(row, [*row.name.encode().split(b"|"), *[b"1"] * 8]) is None
+        for command in (each, *each.subcommands)
+        if command.writes
+        and ann.denies(command, [*command.name.encode().split(b"|"), *[b"1"] * 8]) is None
     }
     # These find no keys in those arguments; tests/server/test_users.py has their checks.
     assert allowed <= {"commitif", "commitat", "xreadgroup", "snapshot|lock"}

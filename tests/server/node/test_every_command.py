@@ -21,9 +21,9 @@ from tests.each import for_each
 from tests.server.node.harness import Client, World
 
 LEAVES = [
-    row
+    command
     for top in TABLE.values()
-    for row in (
+    for command in (
         (*top.subcommands, *([top] if top.arity == -1 else ())) if top.subcommands else [top]
     )
 ]
@@ -31,19 +31,21 @@ NO_AUTH = {"hello", "auth", "quit", "reset"}
 PASSWORD = Password(b"sesame", bytes(RANDOM_BYTES))
 
 
-def call(row: Command, fill: str = "1") -> list[str]:
-    """The shortest call of a row."""
-    words = row.name.split("|")
-    return words + [fill] * (abs(row.arity) - len(words))
+def call(command: Command, fill: str = "1") -> list[str]:
+    """The shortest call of a declaration."""
+    words = command.name.split("|")
+    return words + [fill] * (abs(command.arity) - len(words))
 
 
 def test_no_command_bypasses_the_login() -> None:
     world = World(settings=Settings(password=PASSWORD, debug_commands=True))
     client = world.client()
-    assert {row.name for row in LEAVES if "no_auth" in row.flags} == NO_AUTH
-    for row in LEAVES:
-        if row.name not in NO_AUTH:
-            assert client.error(*call(row)).endswith("NOAUTH Authentication required."), row.name
+    assert {command.name for command in LEAVES if "no_auth" in command.flags} == NO_AUTH
+    for command in LEAVES:
+        if command.name not in NO_AUTH:
+            assert client.error(*call(command)).endswith("NOAUTH Authentication required."), (
+                command.name
+            )
     assert world.store.last == 0
     assert not client.messages
     world.close()
@@ -51,11 +53,11 @@ def test_no_command_bypasses_the_login() -> None:
 
 @pytest.mark.slow
 @for_each(LEAVES)
-def test_no_command_blocks_within_a_transaction(row: Command) -> None:
+def test_no_command_blocks_within_a_transaction(command: Command) -> None:
     world = World(settings=Settings(debug_commands=True))
     client = world.client()
     client("MULTI")
-    client(*call(row))
+    client(*call(command))
     reply: Any = client("EXEC") if client.session.queue is not None else None
     assert not isinstance(reply, Deferred)
     if isinstance(reply, list):
@@ -67,10 +69,13 @@ def test_no_command_blocks_within_a_transaction(row: Command) -> None:
 def test_one_argument_too_few_is_refused_before_anything_runs() -> None:
     world = World(settings=Settings(debug_commands=True))
     client = world.client()
-    for row in LEAVES:
-        words = call(row)[:-1]
-        if len(words) >= len(row.name.split("|")):
-            assert client.error(*words) == f"ERR wrong number of arguments for '{row.name}' command"
+    for command in LEAVES:
+        words = call(command)[:-1]
+        if len(words) >= len(command.name.split("|")):
+            assert (
+                client.error(*words)
+                == f"ERR wrong number of arguments for '{command.name}' command"
+            )
     world.close()
 
 
@@ -105,8 +110,8 @@ def test_any_request_gets_a_reply_that_can_be_encoded(
     logger = logging.getLogger("marram.server.node")
     logger.addHandler(handler)
     try:
-        for number, (row, args) in enumerate(calls):
-            run(clients[number % 2], [*(word.encode() for word in row.name.split("|")), *args])
+        for number, (command, args) in enumerate(calls):
+            run(clients[number % 2], [*(word.encode() for word in command.name.split("|")), *args])
     finally:
         logger.removeHandler(handler)
     assert not [record for record in errors if record.levelno >= logging.ERROR]

@@ -14,12 +14,12 @@ from tests.simulated.disk import MemoryEnv
 def run(db: marram.DB, line: str) -> None:
     """A writing command that has no method yet."""
     args = line.encode().split()
-    row = lookup(args[0])
-    assert row is not None
+    command = lookup(args[0])
+    assert command is not None
     with db.store.lock:
         reader = db.store.reader(0)
         reader.begin(db.store.now_ms())
-        db.store.write(row.run(reader, args))
+        db.store.write(command.run(reader, args))
 
 
 @pytest.mark.parametrize("engine", ENGINES)

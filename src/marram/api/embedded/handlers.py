@@ -32,10 +32,10 @@ from marram.storage.store.store import Store
 
 T = TypeVar("T")
 
-_ROWS: Final = {
-    row.name.upper().encode(): row
+_COMMANDS: Final = {
+    command.name.upper().encode(): command
     for family in (hashes, hash_deadlines, keys, lists, sets, sorted_sets)
-    for row in family.ROWS
+    for command in family.COMMANDS
 }
 
 
@@ -73,7 +73,7 @@ class Handlers:
         limit = store.options.max_value_bytes
         for command in call.commands:
             if max(map(len, command)) > limit:
-                for element in _ROWS[command[0]].added_elements(command):
+                for element in _COMMANDS[command[0]].added_elements(command):
                     check_value(element, limit)
         position = 0
         try:
@@ -100,7 +100,7 @@ class Handlers:
     def _replies(self, commands: Sequence[Sequence[bytes]]) -> list[Reply]:
         # Read the clock once, so that no key expires between two commands.
         now_ms = self._store.now_ms()
-        if len(commands) == 1 or sum(_ROWS[command[0]].writes for command in commands) < 2:
+        if len(commands) == 1 or sum(_COMMANDS[command[0]].writes for command in commands) < 2:
             return [self._reply(command, now_ms) for command in commands]
         writer = self._store.writer
         writer.begin_unit(sum(len(word) for command in commands for word in command))
@@ -110,15 +110,15 @@ class Handlers:
             self._depend_on(writer.end_unit())
 
     def _reply(self, command: Sequence[bytes], now_ms: int) -> Any:
-        row, reader = _ROWS[command[0]], self._store.shared_reader(self._keyspace)
+        declared, reader = _COMMANDS[command[0]], self._store.shared_reader(self._keyspace)
         reader.begin(now_ms)
         try:
-            reply = row.run(reader, list(command))
+            reply = declared.run(reader, list(command))
         except CommandError as error:
             return ErrorReply(str(error))
         finally:
             self._depend_on(reader.reads_at)
-            self._delete_expired(reader, row.writes)
+            self._delete_expired(reader, declared.writes)
         if isinstance(reply, Batch):
             self.append(changes_of(reply))
             reply = reply.reply

@@ -93,7 +93,7 @@ def _topic(command: Command) -> Topic:
         command.since,
         command.note,
         command,
-        tuple(_topic(row) for row in command.subcommands),
+        tuple(_topic(sub) for sub in command.subcommands),
     )
 
 

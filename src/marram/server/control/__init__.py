@@ -1,6 +1,6 @@
 """The control commands, which act on a session or on the node, and the table of all commands.
 
-Each file has the handlers of one family and their rows. A handler is run(context, args)
+Each file has the handlers of one family and their declarations. A handler is run(context, args)
 (context.py): it parses the arguments, calls a part of the node, and builds the reply. The commands
 on data are in commands/, and need no server.
 

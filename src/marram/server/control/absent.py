@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import Args, Command, Support
 from marram.commands.subcommands import container
 from marram.foundation.protocol.replies import Reply
@@ -20,13 +20,13 @@ def _module_list(context: Context, args: Args) -> Reply:
     return []
 
 
-ROWS: Final[tuple[Command, ...]] = (
+COMMANDS: Final[tuple[Command, ...]] = (
     container(
         "module",
         "server",
         "Modules: there are none.",
         (
-            row(
+            declare(
                 "server",
                 "module|list",
                 _module_list,

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container, unfitting
 from marram.foundation.protocol.replies import OK, Reply
@@ -108,8 +108,10 @@ def _cat(context: Context, args: Args) -> Reply:
     wanted = _text(args[2]).lower()
     if wanted not in CATEGORIES:
         raise CommandError(f"ERR Unknown category '{_text(args[2])}'")
-    rows = [each for row in context.node.commands for each in (row, *row.subcommands)]
-    return [row.name.encode() for row in rows if wanted in categories(row)]
+    commands = [
+        each for command in context.node.commands for each in (command, *command.subcommands)
+    ]
+    return [command.name.encode() for command in commands if wanted in categories(command)]
 
 
 def _genpass(context: Context, args: Args) -> Reply:
@@ -130,15 +132,15 @@ def _dryrun(context: Context, args: Args) -> Reply:
     if user is None:
         raise CommandError(f"ERR User '{_text(args[2])}' not found")
     command = args[3:]
-    row = context.node.commands.lookup(command[0])
-    if row is not None and row.subcommands and len(command) > 1:
-        wanted = f"{row.name}|{_text(command[1]).lower()}"
-        row = next((sub for sub in row.subcommands if sub.name == wanted), None)
-    if row is None:
+    declared = context.node.commands.lookup(command[0])
+    if declared is not None and declared.subcommands and len(command) > 1:
+        wanted = f"{declared.name}|{_text(command[1]).lower()}"
+        declared = next((sub for sub in declared.subcommands if sub.name == wanted), None)
+    if declared is None:
         raise CommandError(f"ERR Command '{_text(command[0])}' not found")
-    if not row.accepts(len(command)):
-        raise CommandError(f"ERR wrong number of arguments for '{row.name}' command")
-    denied = user.denies(row, command)
+    if not declared.accepts(len(command)):
+        raise CommandError(f"ERR wrong number of arguments for '{declared.name}' command")
+    denied = user.denies(declared, command)
     return OK if denied is None else _raw(why(denied))
 
 
@@ -192,15 +194,15 @@ def _save(context: Context, args: Args) -> Reply:
 _ADMIN: Final = "admin noscript loading stale"
 _OPEN: Final = "noscript loading stale"
 
-_row: Final = partial(row, "server", since="6.0.0", control=True)
+_declare: Final = partial(declare, "server", since="6.0.0", control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
+COMMANDS: Final[tuple[Command, ...]] = (
     container(
         "acl",
         "server",
         "Users, and what they may do.",
         (
-            _row(
+            _declare(
                 "acl|cat",
                 _cat,
                 -2,
@@ -209,7 +211,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Names the categories, or the commands in one.",
                 complexity="O(N) for N commands",
             ),
-            _row(
+            _declare(
                 "acl|deluser",
                 _deluser,
                 -3,
@@ -217,7 +219,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "username...",
                 "Removes users, and ends their connections.",
             ),
-            _row(
+            _declare(
                 "acl|dryrun",
                 _dryrun,
                 -4,
@@ -226,10 +228,10 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Says whether a user may run a command, without running it.",
                 since="7.0.0",
             ),
-            _row(
+            _declare(
                 "acl|genpass", _genpass, -2, _OPEN, "[bits:integer]", "Generates a random password."
             ),
-            _row(
+            _declare(
                 "acl|getuser",
                 _getuser,
                 3,
@@ -239,7 +241,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 support=Support.PARTIAL,
                 note="The commands are the rules as they were given, as Redis 7.2 has them.",
             ),
-            _row(
+            _declare(
                 "acl|list",
                 _list,
                 2,
@@ -249,8 +251,8 @@ ROWS: Final[tuple[Command, ...]] = (
                 support=Support.PARTIAL,
                 note="As GETUSER.",
             ),
-            _row("acl|load", _load, 2, _ADMIN, "", "Reloads the users file."),
-            _row(
+            _declare("acl|load", _load, 2, _ADMIN, "", "Reloads the users file."),
+            _declare(
                 "acl|log",
                 _log,
                 -2,
@@ -258,8 +260,8 @@ ROWS: Final[tuple[Command, ...]] = (
                 "[operation: count|RESET]",
                 "Lists recently denied commands and logins.",
             ),
-            _row("acl|save", _save, 2, _ADMIN, "", "Writes the users file."),
-            _row(
+            _declare("acl|save", _save, 2, _ADMIN, "", "Writes the users file."),
+            _declare(
                 "acl|setuser",
                 _setuser,
                 -3,
@@ -267,8 +269,8 @@ ROWS: Final[tuple[Command, ...]] = (
                 "username [rule...]",
                 "Creates or changes a user; durable and replicated.",
             ),
-            _row("acl|users", _users, 2, _ADMIN, "", "Names the users."),
-            _row("acl|whoami", _whoami, 2, _OPEN, "", "Gives the user's name."),
+            _declare("acl|users", _users, 2, _ADMIN, "", "Names the users."),
+            _declare("acl|whoami", _whoami, 2, _OPEN, "", "Gives the user's name."),
         ),
         since="6.0.0",
     ),

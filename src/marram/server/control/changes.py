@@ -34,7 +34,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, KeyRange, Support, integer
 from marram.errors import LogGone
 from marram.foundation.coding.batch import DATABASES
@@ -55,7 +55,7 @@ MAX_COUNT: Final = 100_000
 
 NOW: Final = b"$"
 _FLAGS: Final = (b"SNAPSHOT", b"MOVES", b"MARKED", b"KEYSPACES")
-_SELECT: Final = next(each for each in connection.ROWS if each.name == "select")
+_SELECT: Final = next(each for each in connection.COMMANDS if each.name == "select")
 _MARK: Final = re.compile(rb"[0-9]{1,19}-[0-9]{1,19}-[0-9a-f]{8}")
 
 
@@ -171,8 +171,8 @@ def _ranges(args: Args) -> list[KeyRange]:
 
 # -- the table -------------------------------------------------------------------------------------
 
-ROWS: Final[tuple[Command, ...]] = (
-    row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    declare(
         "marram",
         "changes",
         _changes,

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container, unfitting
 from marram.foundation.protocol.replies import NO_REPLY, OK, Reply, Verbatim
@@ -282,16 +282,18 @@ _FILTERS: Final = (
     f"(new-format: ID client-id:integer|{_TYPE}|USER username|ADDR ip:port|LADDR ip:port"
     "|MAXAGE maxage:integer|SKIPME (skipme: YES|NO))..."
 )
-_row: Final = partial(row, "connection", control=True)
+_declare: Final = partial(declare, "connection", control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
+COMMANDS: Final[tuple[Command, ...]] = (
     container(
         "client",
         "connection",
         "Inspects and controls the connected clients.",
         (
-            _row("client|id", _id, 2, _OWN, "", "Gives the connection's number.", since="5.0.0"),
-            _row(
+            _declare(
+                "client|id", _id, 2, _OWN, "", "Gives the connection's number.", since="5.0.0"
+            ),
+            _declare(
                 "client|info",
                 _info,
                 2,
@@ -301,7 +303,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="6.2.0",
                 tips="nondeterministic_output",
             ),
-            _row(
+            _declare(
                 "client|list",
                 _list,
                 -2,
@@ -312,7 +314,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 complexity=_N,
                 tips="nondeterministic_output",
             ),
-            _row(
+            _declare(
                 "client|kill",
                 _kill,
                 -3,
@@ -322,7 +324,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="2.4.0",
                 complexity=_N,
             ),
-            _row(
+            _declare(
                 "client|getname",
                 _getname,
                 2,
@@ -331,7 +333,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Gives the connection's name.",
                 since="2.6.9",
             ),
-            _row(
+            _declare(
                 "client|setname",
                 _setname,
                 3,
@@ -340,7 +342,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Names the connection.",
                 since="2.6.9",
             ),
-            _row(
+            _declare(
                 "client|setinfo",
                 _setinfo,
                 4,
@@ -350,7 +352,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="7.2.0",
                 is_for_all=True,
             ),
-            _row(
+            _declare(
                 "client|reply",
                 _reply,
                 3,
@@ -359,7 +361,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Turns replies off, on, or off for the next command.",
                 since="3.2.0",
             ),
-            _row(
+            _declare(
                 "client|pause",
                 _pause,
                 -3,
@@ -369,7 +371,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "durable.",
                 since="3.0.0",
             ),
-            _row(
+            _declare(
                 "client|unpause",
                 _unpause,
                 2,
@@ -379,7 +381,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="6.2.0",
                 complexity=_N,
             ),
-            _row(
+            _declare(
                 "client|unblock",
                 _unblock,
                 -3,
@@ -388,7 +390,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Ends another client's waiting command.",
                 since="5.0.0",
             ),
-            _row(
+            _declare(
                 "client|no-evict",
                 _no_evict,
                 3,
@@ -397,7 +399,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Accepted; marram evicts no clients.",
                 since="7.0.0",
             ),
-            _row(
+            _declare(
                 "client|no-touch",
                 _no_touch,
                 3,
@@ -406,8 +408,8 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Accepted; its reads still count as uses of a key.",
                 since="7.2.0",
             ),
-            *tracking.ROWS,
-            _row(
+            *tracking.COMMANDS,
+            _declare(
                 "client|maint_notifications",
                 _maint_notifications,
                 -3,

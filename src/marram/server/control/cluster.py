@@ -16,7 +16,7 @@ from functools import partial
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.readable import Readable
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container
@@ -499,15 +499,15 @@ def _usage(arity: int) -> str:
     return "argument " * (abs(arity) - 2) + ("" if arity > 0 else "[argument...]")
 
 
-_row: Final = partial(row, "cluster", since="3.0.0", control=True)
+_declare: Final = partial(declare, "cluster", since="3.0.0", control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
+COMMANDS: Final[tuple[Command, ...]] = (
     container(
         "cluster",
         "cluster",
         "The cluster that this server is a node of.",
         (
-            _row(
+            _declare(
                 "cluster|info",
                 _info,
                 2,
@@ -516,8 +516,8 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Gives the cluster's state and the current epoch.",
                 tips="nondeterministic_output",
             ),
-            _row("cluster|myid", _myid, 2, "stale", "", "Gives this node's id."),
-            _row(
+            _declare("cluster|myid", _myid, 2, "stale", "", "Gives this node's id."),
+            _declare(
                 "cluster|myshardid",
                 _myshardid,
                 2,
@@ -527,7 +527,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="7.2.0",
                 tips="nondeterministic_output",
             ),
-            _row(
+            _declare(
                 "cluster|slots",
                 _slots,
                 2,
@@ -536,7 +536,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Says which node serves which slots.",
                 tips="nondeterministic_output",
             ),
-            _row(
+            _declare(
                 "cluster|shards",
                 _shards,
                 2,
@@ -545,7 +545,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "The same, with more about each node.",
                 tips="nondeterministic_output",
             ),
-            _row(
+            _declare(
                 "cluster|nodes",
                 _nodes,
                 2,
@@ -554,7 +554,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Describes the nodes, a line each.",
                 tips="nondeterministic_output",
             ),
-            _row(
+            _declare(
                 "cluster|replicas",
                 _replicas,
                 3,
@@ -563,7 +563,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Describes the followers of a leader.",
                 tips="nondeterministic_output",
             ),
-            _row(
+            _declare(
                 "cluster|slaves",
                 _replicas,
                 3,
@@ -572,8 +572,10 @@ ROWS: Final[tuple[Command, ...]] = (
                 "The older name of REPLICAS.",
                 tips="nondeterministic_output",
             ),
-            _row("cluster|keyslot", _keyslot, 3, "stale", "key:string", "Gives the slot of a key."),
-            _row(
+            _declare(
+                "cluster|keyslot", _keyslot, 3, "stale", "key:string", "Gives the slot of a key."
+            ),
+            _declare(
                 "cluster|countkeysinslot",
                 _countkeysinslot,
                 3,
@@ -582,7 +584,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Counts the keys of a slot.",
                 complexity="O(N) for N keys",
             ),
-            _row(
+            _declare(
                 "cluster|getkeysinslot",
                 _getkeysinslot,
                 4,
@@ -592,7 +594,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 complexity="O(N) for N keys",
                 tips="nondeterministic_output",
             ),
-            _row(
+            _declare(
                 "cluster|links",
                 _links,
                 2,
@@ -601,7 +603,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Lists the nodes that this one is connected to.",
                 tips="nondeterministic_output",
             ),
-            _row(
+            _declare(
                 "cluster|count-failure-reports",
                 _failures,
                 3,
@@ -610,7 +612,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Gives 0: nodes vote instead.",
                 tips="nondeterministic_output",
             ),
-            _row(
+            _declare(
                 "cluster|status",
                 _status,
                 2,
@@ -619,7 +621,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Describes the shard and its problems, as JSON.",
                 support=Support.OWN,
             ),
-            _row(
+            _declare(
                 "cluster|remove",
                 _remove,
                 -3,
@@ -628,7 +630,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Removes a node or a shard, by a prefix of its id; FORCE gives up a lost shard.",
                 support=Support.OWN,
             ),
-            _row(
+            _declare(
                 "cluster|replace",
                 _replace,
                 4,
@@ -637,7 +639,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Removes a node, and gives its vote to a new one.",
                 support=Support.OWN,
             ),
-            _row(
+            _declare(
                 "cluster|handover",
                 _handover,
                 -2,
@@ -646,7 +648,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Transfers leadership to another node.",
                 support=Support.OWN,
             ),
-            _row(
+            _declare(
                 "cluster|share",
                 _share,
                 2,
@@ -655,7 +657,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Gives the shard's slots, if this node is its leader.",
                 support=Support.OWN,
             ),
-            _row(
+            _declare(
                 "cluster|feed",
                 _feed,
                 2,
@@ -665,7 +667,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 support=Support.OWN,
                 categories="read",
             ),
-            _row(
+            _declare(
                 "cluster|take",
                 _take,
                 3,
@@ -674,7 +676,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Moves slots to this shard; NOTHING cancels that.",
                 support=Support.OWN,
             ),
-            _row(
+            _declare(
                 "cluster|give",
                 _give,
                 4,
@@ -683,7 +685,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Internal: gives slots to the shard that copied them.",
                 support=Support.OWN,
             ),
-            _row(
+            _declare(
                 "cluster|hear",
                 _hear,
                 4,
@@ -692,7 +694,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Internal: passes on another shard's slot map.",
                 support=Support.OWN,
             ),
-            _row(
+            _declare(
                 "cluster|define",
                 _define,
                 5,
@@ -702,7 +704,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 support=Support.OWN,
             ),
             *(
-                _row(
+                _declare(
                     f"cluster|{name}",
                     _refused,
                     arity,
@@ -719,7 +721,7 @@ ROWS: Final[tuple[Command, ...]] = (
         ),
         since="3.0.0",
     ),
-    _row(
+    _declare(
         "readonly",
         partial(_readonly, True),
         1,
@@ -728,7 +730,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Lets this connection read what a follower has, which may be stale.",
         categories="connection",
     ),
-    _row(
+    _declare(
         "readwrite",
         partial(_readonly, False),
         1,
@@ -737,7 +739,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Ends READONLY.",
         categories="connection",
     ),
-    _row(
+    _declare(
         "asking",
         _asking,
         1,
@@ -751,10 +753,10 @@ ROWS: Final[tuple[Command, ...]] = (
         "cluster",
         "What clients of Redis Sentinel ask, answered by every node.",
         (
-            _row(
+            _declare(
                 "sentinel|masters", _masters, 2, "stale", "", "Describes the leader.", since="1.0.0"
             ),
-            _row(
+            _declare(
                 "sentinel|master",
                 _master,
                 3,
@@ -763,7 +765,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "The same, by any name.",
                 since="1.0.0",
             ),
-            _row(
+            _declare(
                 "sentinel|replicas",
                 _slaves,
                 3,
@@ -772,7 +774,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Describes the followers, at the leader's address: reads go there.",
                 since="1.0.0",
             ),
-            _row(
+            _declare(
                 "sentinel|slaves",
                 _slaves,
                 3,
@@ -781,7 +783,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "The older name of REPLICAS.",
                 since="1.0.0",
             ),
-            _row(
+            _declare(
                 "sentinel|sentinels",
                 _sentinels,
                 3,
@@ -790,7 +792,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Lists the other nodes.",
                 since="1.0.0",
             ),
-            _row(
+            _declare(
                 "sentinel|get-master-addr-by-name",
                 _address,
                 3,
@@ -799,7 +801,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Gives the leader's address.",
                 since="1.0.0",
             ),
-            _row(
+            _declare(
                 "sentinel|get-primary-addr-by-name",
                 _address,
                 3,
@@ -808,7 +810,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Valkey's name for GET-MASTER-ADDR-BY-NAME.",
                 since="1.0.0",
             ),
-            _row(
+            _declare(
                 "sentinel|ckquorum",
                 _ckquorum,
                 3,
@@ -817,7 +819,9 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Checks for a leader.",
                 since="1.0.0",
             ),
-            _row("sentinel|myid", _myid, 2, "stale", "", "Gives this node's id.", since="1.0.0"),
+            _declare(
+                "sentinel|myid", _myid, 2, "stale", "", "Gives this node's id.", since="1.0.0"
+            ),
         ),
         since="2.8.4",
         support=Support.PARTIAL,

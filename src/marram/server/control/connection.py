@@ -12,7 +12,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, integer
 from marram.foundation.protocol.replies import OK, PONG, RESET, Reply
 from marram.server.control import clients, introspection
@@ -125,10 +125,10 @@ def select(context: Context, args: Args) -> Reply:
 # -- the table -------------------------------------------------------------------------------------
 
 
-_row: Final = partial(row, "connection", control=True)
+_declare: Final = partial(declare, "connection", control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "hello",
         hello,
         -1,
@@ -137,7 +137,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Chooses the protocol version, and may log in and name the connection on the way.",
         since="6.0.0",
     ),
-    _row(
+    _declare(
         "auth",
         auth,
         -2,
@@ -145,7 +145,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "[username] password",
         "Logs in, as default where no name is given.",
     ),
-    _row(
+    _declare(
         "ping",
         ping,
         -1,
@@ -155,8 +155,8 @@ ROWS: Final[tuple[Command, ...]] = (
         tips="request_policy:all_shards response_policy:all_succeeded",
         while_subscribed=True,
     ),
-    _row("echo", echo, 2, "loading stale fast", "message", "Answers the message."),
-    _row(
+    _declare("echo", echo, 2, "loading stale fast", "message", "Answers the message."),
+    _declare(
         "quit",
         quit_,
         -1,
@@ -166,7 +166,7 @@ ROWS: Final[tuple[Command, ...]] = (
         skips_queue=True,
         while_subscribed=True,
     ),
-    _row(
+    _declare(
         "reset",
         reset,
         1,
@@ -177,7 +177,7 @@ ROWS: Final[tuple[Command, ...]] = (
         skips_queue=True,
         while_subscribed=True,
     ),
-    _row(
+    _declare(
         "select",
         select,
         2,
@@ -185,6 +185,6 @@ ROWS: Final[tuple[Command, ...]] = (
         "index",
         "Changes the database the connection works in.",
     ),
-    *clients.ROWS,
-    *introspection.ROWS,
+    *clients.COMMANDS,
+    *introspection.COMMANDS,
 )

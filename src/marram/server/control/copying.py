@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, KeySpec, Support, integer
 from marram.foundation.protocol.replies import NO_REPLY, OK, Reply, Simple
 from marram.server.control.context import Context
@@ -144,10 +144,10 @@ _MIGRATE_SPECS: Final = (
     KeySpec("RW access delete incomplete", -2, "KEYS", last=-1),
 )
 
-_row: Final = partial(row, "server", support=Support.PARTIAL, control=True)
+_declare: Final = partial(declare, "server", support=Support.PARTIAL, control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "replconf",
         _replconf,
         -1,
@@ -157,7 +157,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="3.0.0",
         note="Only the options that a one-time copy needs.",
     ),
-    _row(
+    _declare(
         "sync",
         _sync,
         1,
@@ -166,7 +166,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Sends all data as an RDB file.",
         note=_NOTE,
     ),
-    _row(
+    _declare(
         "psync",
         _sync,
         -3,
@@ -176,7 +176,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="2.8.0",
         note=_NOTE,
     ),
-    row(
+    declare(
         "generic",
         "migrate",
         _migrate,

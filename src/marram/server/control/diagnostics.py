@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from marram.commands.elements import encoding
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import NO_SUCH_KEY, SYNTAX, Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container, unfitting
 from marram.foundation.coding.entry import TYPE_STRING
@@ -350,15 +350,15 @@ _ADMIN: Final = "admin loading stale"
 _LATENCY: Final = "admin noscript loading stale"
 _PER_NODE: Final = "nondeterministic_output request_policy:all_nodes response_policy:special"
 
-_row: Final = partial(row, "server", control=True)
+_declare: Final = partial(declare, "server", control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
+COMMANDS: Final[tuple[Command, ...]] = (
     container(
         "slowlog",
         "server",
         "Commands that took long.",
         (
-            _row(
+            _declare(
                 "slowlog|get",
                 _slowlog_get,
                 -2,
@@ -370,7 +370,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 complexity="O(N) for N entries",
                 tips="nondeterministic_output request_policy:all_nodes",
             ),
-            _row(
+            _declare(
                 "slowlog|len",
                 _slowlog_len,
                 2,
@@ -380,7 +380,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="2.2.12",
                 tips="nondeterministic_output request_policy:all_nodes response_policy:agg_sum",
             ),
-            _row(
+            _declare(
                 "slowlog|reset",
                 _slowlog_reset,
                 2,
@@ -398,7 +398,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "server",
         "Events that took long.",
         (
-            _row(
+            _declare(
                 "latency|doctor",
                 _latency_doctor,
                 2,
@@ -408,7 +408,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="2.8.13",
                 tips=_PER_NODE,
             ),
-            _row(
+            _declare(
                 "latency|graph",
                 _latency_graph,
                 3,
@@ -418,7 +418,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="2.8.13",
                 tips=_PER_NODE,
             ),
-            _row(
+            _declare(
                 "latency|histogram",
                 _latency_histogram,
                 -2,
@@ -431,7 +431,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "slowlog-log-slower-than is below 1000 or latency-monitor-threshold is set.",
                 tips=_PER_NODE,
             ),
-            _row(
+            _declare(
                 "latency|history",
                 _latency_history,
                 3,
@@ -441,7 +441,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="2.8.13",
                 tips=_PER_NODE,
             ),
-            _row(
+            _declare(
                 "latency|latest",
                 _latency_latest,
                 2,
@@ -451,7 +451,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="2.8.13",
                 tips=_PER_NODE,
             ),
-            _row(
+            _declare(
                 "latency|reset",
                 _latency_reset,
                 -2,
@@ -469,7 +469,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "server",
         "What memory is used for.",
         (
-            _row(
+            _declare(
                 "memory|usage",
                 _memory_usage,
                 -3,
@@ -479,7 +479,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="4.0.0",
                 access="RO",
             ),
-            _row(
+            _declare(
                 "memory|stats",
                 _memory_stats,
                 2,
@@ -489,7 +489,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="4.0.0",
                 tips="nondeterministic_output request_policy:all_shards response_policy:special",
             ),
-            _row(
+            _declare(
                 "memory|doctor",
                 _memory_doctor,
                 2,
@@ -499,7 +499,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="4.0.0",
                 tips="nondeterministic_output request_policy:all_shards response_policy:special",
             ),
-            _row(
+            _declare(
                 "memory|malloc-stats",
                 _memory_malloc_stats,
                 2,
@@ -509,7 +509,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="4.0.0",
                 tips="nondeterministic_output request_policy:all_shards response_policy:special",
             ),
-            _row(
+            _declare(
                 "memory|purge",
                 _memory_purge,
                 2,
@@ -522,7 +522,7 @@ ROWS: Final[tuple[Command, ...]] = (
         ),
         since="4.0.0",
     ),
-    _row(
+    _declare(
         "monitor",
         _monitor,
         1,
@@ -530,7 +530,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "",
         "Shows every command that the server runs from now on.",
     ),
-    _row(
+    _declare(
         "debug",
         _debug,
         -2,

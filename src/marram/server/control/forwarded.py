@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, Command, Support
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.control.context import Context
@@ -64,8 +64,8 @@ def _forwarded(context: Context, args: Args) -> Answer:
     return whole
 
 
-ROWS: Final[tuple[Command, ...]] = (
-    row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    declare(
         "marram",
         "forwarded",
         _forwarded,

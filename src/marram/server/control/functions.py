@@ -11,12 +11,12 @@ from functools import partial
 from typing import Final
 
 from marram.commands.glob import Glob
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import Args, Command, CommandError
 from marram.commands.subcommands import container, unfitting
 from marram.foundation.protocol.replies import OK, Reply, SetReply, Simple
 from marram.server.control.context import Context
-from marram.server.control.scripting import script_row
+from marram.server.control.scripting import declare_script
 from marram.server.node.deferred import Answer
 from marram.server.node.features.definitions import Versioning
 from marram.server.node.units.scripts import count_keys
@@ -128,13 +128,13 @@ def _stats(context: Context, args: Args) -> Reply:
     return {b"running_script": running, b"engines": {_ENGINE: counts}}
 
 
-_row: Final = partial(row, "scripting", since="7.0.0", control=True)
+_declare: Final = partial(declare, "scripting", since="7.0.0", control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
-    script_row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    declare_script(
         "fcall", partial(_fcall), "function", "7.0.0", "Runs a function of a library, as one batch."
     ),
-    script_row(
+    declare_script(
         "fcall_ro",
         partial(_fcall, reads_only=True),
         "function",
@@ -146,7 +146,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "scripting",
         "Libraries of functions, which are kept like data.",
         (
-            _row(
+            _declare(
                 "function|load",
                 _load,
                 -3,
@@ -156,7 +156,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 changes_all=True,
                 tips="request_policy:all_shards response_policy:all_succeeded",
             ),
-            _row(
+            _declare(
                 "function|list",
                 _list,
                 -2,
@@ -166,7 +166,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 complexity="O(N) for N functions",
                 tips="nondeterministic_output_order",
             ),
-            _row(
+            _declare(
                 "function|delete",
                 _delete,
                 3,
@@ -176,7 +176,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 changes_all=True,
                 tips="request_policy:all_shards response_policy:all_succeeded",
             ),
-            _row(
+            _declare(
                 "function|flush",
                 _flush,
                 -2,
@@ -187,7 +187,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 complexity="O(N) for N functions",
                 tips="request_policy:all_shards response_policy:all_succeeded",
             ),
-            _row(
+            _declare(
                 "function|dump",
                 _dump,
                 2,
@@ -196,7 +196,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Gives all libraries as bytes that FUNCTION RESTORE takes.",
                 complexity="O(N) for N functions",
             ),
-            _row(
+            _declare(
                 "function|restore",
                 _restore,
                 -3,
@@ -207,7 +207,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 complexity="O(N) for N functions",
                 tips="request_policy:all_shards response_policy:all_succeeded",
             ),
-            _row(
+            _declare(
                 "function|kill",
                 _kill,
                 2,
@@ -216,7 +216,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Ends the function that runs, if it has written nothing.",
                 tips="request_policy:all_shards response_policy:one_succeeded",
             ),
-            _row(
+            _declare(
                 "function|stats",
                 _stats,
                 2,

@@ -1,9 +1,9 @@
 """COMMAND: the command table as clients see it.
 
-This module turns a row into COMMAND INFO's entry and COMMAND DOCS's map, from which shells and
-client libraries build their help, hints, key extraction and routing.
+This module turns a declaration into COMMAND INFO's entry and COMMAND DOCS's map, from which shells
+and client libraries build their help, hints, key extraction and routing.
 
-Not here: facts about particular commands; those are all in the rows (commands/spec.py).
+Not here: facts about particular commands; those are all in the declarations (commands/spec.py).
 Threading: control handlers (spec.py).
 """
 
@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from marram.commands.glob import Glob
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import (
     SYNTAX,
     Arg,
@@ -32,49 +32,53 @@ from marram.server.node.access.categories import categories
 
 
 def find(context: Context, name: bytes) -> Command | None:
-    """The row of "get", or of a subcommand written "client|list"."""
+    """The declaration of "get", or of a subcommand written "client|list"."""
     first, _, second = name.partition(b"|")
-    row = context.node.commands.lookup(first)
-    if row is None or not second:
-        return row
+    command = context.node.commands.lookup(first)
+    if command is None or not second:
+        return command
     wanted = name.lower().decode("latin-1")
-    return next((sub for sub in row.subcommands if sub.name == wanted), None)
+    return next((sub for sub in command.subcommands if sub.name == wanted), None)
 
 
-def entry(row: Command) -> list[Reply]:
-    """COMMAND INFO's entry of a row."""
-    first, last, step = row.keys
-    if row.channels is not None and row.channels.is_sharded:
+def entry(command: Command) -> list[Reply]:
+    """COMMAND INFO's entry of a command."""
+    first, last, step = command.keys
+    if command.channels is not None and command.channels.is_sharded:
         # Report sharded channels as keys, because cluster clients route by them in the same way.
-        first, last, step = 1, row.channels.last, 1
+        first, last, step = 1, command.channels.last, 1
     return [
-        row.name.encode(),
-        row.arity,
-        _words(sorted(row.flags)),
+        command.name.encode(),
+        command.arity,
+        _words(sorted(command.flags)),
         first,
         last,
         step,
-        SetReply([Simple("@" + name) for name in categories(row)]),
-        SetReply([tip.encode() for tip in row.tips.split()]),
-        SetReply([_key_spec_reply(spec) for spec in row.key_specs or _derived_key_specs(row)]),
-        [entry(sub) for sub in row.subcommands],
+        SetReply([Simple("@" + name) for name in categories(command)]),
+        SetReply([tip.encode() for tip in command.tips.split()]),
+        SetReply(
+            [_key_spec_reply(spec) for spec in command.key_specs or _derived_key_specs(command)]
+        ),
+        [entry(sub) for sub in command.subcommands],
     ]
 
 
-def documentation(row: Command) -> dict[bytes, Reply]:
-    """COMMAND DOCS's map of a row."""
+def documentation(command: Command) -> dict[bytes, Reply]:
+    """COMMAND DOCS's map of a command."""
     found: dict[bytes, Reply] = {
-        b"summary": row.summary.encode(),
-        b"since": row.since.encode(),
-        b"group": row.group.encode(),
-        b"complexity": row.complexity.encode(),
+        b"summary": command.summary.encode(),
+        b"since": command.since.encode(),
+        b"group": command.group.encode(),
+        b"complexity": command.complexity.encode(),
     }
-    if row.note:
-        found[b"note"] = row.note.encode()
-    if row.args:
-        found[b"arguments"] = [_argument(arg) for arg in row.args]
-    if row.subcommands:
-        found[b"subcommands"] = {sub.name.encode(): documentation(sub) for sub in row.subcommands}
+    if command.note:
+        found[b"note"] = command.note.encode()
+    if command.args:
+        found[b"arguments"] = [_argument(arg) for arg in command.args]
+    if command.subcommands:
+        found[b"subcommands"] = {
+            sub.name.encode(): documentation(sub) for sub in command.subcommands
+        }
     return found
 
 
@@ -82,7 +86,7 @@ def documentation(row: Command) -> dict[bytes, Reply]:
 
 
 def _all(context: Context, args: Args) -> Reply:
-    return [entry(row) for row in context.node.commands]
+    return [entry(command) for command in context.node.commands]
 
 
 def _count(context: Context, args: Args) -> Reply:
@@ -92,20 +96,26 @@ def _count(context: Context, args: Args) -> Reply:
 def _info(context: Context, args: Args) -> Reply:
     if len(args) == 2:
         return _all(context, args)
-    rows = [find(context, name) for name in args[2:]]
-    return [None if row is None else entry(row) for row in rows]
+    commands = [find(context, name) for name in args[2:]]
+    return [None if command is None else entry(command) for command in commands]
 
 
 def _docs(context: Context, args: Args) -> Reply:
-    rows: Iterable[Command | None]
-    rows = (find(context, name) for name in args[2:]) if len(args) > 2 else context.node.commands
-    return {row.name.encode(): documentation(row) for row in rows if row is not None}
+    commands: Iterable[Command | None]
+    commands = (
+        (find(context, name) for name in args[2:]) if len(args) > 2 else context.node.commands
+    )
+    return {
+        command.name.encode(): documentation(command) for command in commands if command is not None
+    }
 
 
 def _list(context: Context, args: Args) -> Reply:
-    rows = [each for row in context.node.commands for each in (row, *row.subcommands)]
+    commands = [
+        each for command in context.node.commands for each in (command, *command.subcommands)
+    ]
     if len(args) == 2:
-        return [row.name.encode() for row in rows]
+        return [command.name.encode() for command in commands]
     if len(args) != 5 or args[2].upper() != b"FILTERBY":
         raise CommandError(SYNTAX)
     kind, wanted = args[3].upper(), args[4]
@@ -113,21 +123,21 @@ def _list(context: Context, args: Args) -> Reply:
         return []
     if kind == b"ACLCAT":
         name = wanted.lower().decode("latin-1")
-        return [row.name.encode() for row in rows if name in categories(row)]
+        return [command.name.encode() for command in commands if name in categories(command)]
     if kind == b"PATTERN":
         matches = Glob(wanted.lower()).matches
-        return [row.name.encode() for row in rows if matches(row.name.encode())]
+        return [command.name.encode() for command in commands if matches(command.name.encode())]
     raise CommandError(SYNTAX)
 
 
 def _getkeys(context: Context, args: Args) -> Reply:
-    row, command = _target(context, args)
-    return [command[index] for index in _key_indexes(row, command)]
+    declared, command = _target(context, args)
+    return [command[index] for index in _key_indexes(declared, command)]
 
 
 def _getkeys_and_flags(context: Context, args: Args) -> Reply:
-    row, command = _target(context, args)
-    keys = with_access(_key_indexes(row, command), row.access_parts())
+    declared, command = _target(context, args)
+    keys = with_access(_key_indexes(declared, command), declared.access_parts())
     return [[command[index], _words(part.split())] for index, part in keys]
 
 
@@ -135,43 +145,43 @@ def _getkeys_and_flags(context: Context, args: Args) -> Reply:
 
 
 def _target(context: Context, args: Args) -> tuple[Command, Args]:
-    """The row that `args[2:]` calls, and those arguments."""
+    """The command that `args[2:]` calls, and those arguments."""
     command = args[2:]
-    row = context.node.commands.lookup(command[0])
-    if row is not None and row.subcommands and len(command) > 1:
-        row = find(context, command[0] + b"|" + command[1])
-    if row is None:
+    declared = context.node.commands.lookup(command[0])
+    if declared is not None and declared.subcommands and len(command) > 1:
+        declared = find(context, command[0] + b"|" + command[1])
+    if declared is None:
         raise CommandError("ERR Invalid command specified")
-    if not row.accepts(len(command)):
+    if not declared.accepts(len(command)):
         raise CommandError("ERR Invalid number of arguments specified for command")
-    return row, command
+    return declared, command
 
 
-def _key_indexes(row: Command, command: Args) -> list[int]:
-    if row.keys[0] == 0 and row.find_keys is None:
+def _key_indexes(declared: Command, command: Args) -> list[int]:
+    if declared.keys[0] == 0 and declared.find_keys is None:
         raise CommandError("ERR The command has no key arguments")
-    return row.key_indexes(command)
+    return declared.key_indexes(command)
 
 
 def _words(words: Iterable[str]) -> SetReply:
     return SetReply([Simple(word) for word in words])
 
 
-def _derived_key_specs(row: Command) -> list[KeySpec]:
-    """The key specifications that follow from a row's key positions, arguments and access."""
-    if row.channels is not None and row.channels.is_sharded:
-        return [KeySpec("not_key", 1, last=min(0, row.channels.last))]
-    first, last, step = row.keys
-    access = row.access_parts()
-    if row.find_keys is not None:
+def _derived_key_specs(command: Command) -> list[KeySpec]:
+    """The key specifications that follow from a command's key positions, arguments and access."""
+    if command.channels is not None and command.channels.is_sharded:
+        return [KeySpec("not_key", 1, last=min(0, command.channels.last))]
+    first, last, step = command.keys
+    access = command.access_parts()
+    if command.find_keys is not None:
         fixed = [KeySpec(access[0], first)] if first else []
-        counted = [at for at, arg in enumerate(row.args, 1) if arg.name == "numkeys"]
+        counted = [at for at, arg in enumerate(command.args, 1) if arg.name == "numkeys"]
         if counted:
             return [*fixed, KeySpec(access[-1], counted[0], is_counted=True)]
-        tokens = [arg.token for arg in row.args if arg.type == "key" and arg.token]
+        tokens = [arg.token for arg in command.args if arg.type == "key" and arg.token]
         if tokens:
             # These keys follow a keyword, such as STORE, that comes after the required arguments.
-            return [*fixed, *[KeySpec(access[-1], -row.arity, token) for token in tokens]]
+            return [*fixed, *[KeySpec(access[-1], -command.arity, token) for token in tokens]]
         return [KeySpec(access[0])]
     if first == 0:
         return []
@@ -179,8 +189,8 @@ def _derived_key_specs(row: Command) -> list[KeySpec]:
     for at, part in enumerate(access):
         index = first + at * step
         stop = last if at == len(access) - 1 else index
-        # A KeySpec's `last` is relative to its first key, but the row's is relative to the command
-        # name.
+        # A KeySpec's `last` is relative to its first key, but the declaration's is relative to the
+        # command name.
         specs.append(KeySpec(part, index, last=stop if stop < 0 else stop - index, step=step))
     return specs
 
@@ -220,15 +230,15 @@ def _argument(arg: Arg) -> dict[bytes, Reply]:
 # -- the table -------------------------------------------------------------------------------------
 
 
-_row: Final = partial(row, "connection", control=True)
+_declare: Final = partial(declare, "connection", control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
+COMMANDS: Final[tuple[Command, ...]] = (
     container(
         "command",
         "connection",
         "Describes all commands.",
         (
-            _row(
+            _declare(
                 "command|count",
                 _count,
                 2,
@@ -238,7 +248,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="2.8.13",
                 complexity="O(N) for N commands",
             ),
-            _row(
+            _declare(
                 "command|list",
                 _list,
                 -2,
@@ -249,7 +259,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 complexity="O(N) for N commands",
                 tips="nondeterministic_output_order",
             ),
-            _row(
+            _declare(
                 "command|info",
                 _info,
                 -2,
@@ -260,7 +270,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 complexity="O(N) for N commands",
                 tips="nondeterministic_output_order",
             ),
-            _row(
+            _declare(
                 "command|docs",
                 _docs,
                 -2,
@@ -271,7 +281,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 complexity="O(N) for N commands",
                 tips="nondeterministic_output_order",
             ),
-            _row(
+            _declare(
                 "command|getkeys",
                 _getkeys,
                 -4,
@@ -281,7 +291,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="2.8.13",
                 complexity="O(N) for N commands",
             ),
-            _row(
+            _declare(
                 "command|getkeysandflags",
                 _getkeys_and_flags,
                 -4,

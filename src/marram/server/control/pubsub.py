@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from marram.commands.glob import Glob
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import Args, ChannelArgs, Command
 from marram.commands.subcommands import container, unfitting
 from marram.foundation.protocol.replies import NO_REPLY, Push, Reply
@@ -130,10 +130,10 @@ def _shard_numsub(context: Context, args: Args) -> Reply:
 
 _ASK: Final = "pubsub loading stale"
 
-_row: Final = partial(row, "pubsub", control=True)
+_declare: Final = partial(declare, "pubsub", control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "subscribe",
         _subscribe,
         -2,
@@ -145,7 +145,7 @@ ROWS: Final[tuple[Command, ...]] = (
         channels=ChannelArgs(),
         while_subscribed=True,
     ),
-    _row(
+    _declare(
         "unsubscribe",
         _unsubscribe,
         -1,
@@ -156,7 +156,7 @@ ROWS: Final[tuple[Command, ...]] = (
         complexity="O(N) for N channels",
         while_subscribed=True,
     ),
-    _row(
+    _declare(
         "psubscribe",
         _psubscribe,
         -2,
@@ -168,7 +168,7 @@ ROWS: Final[tuple[Command, ...]] = (
         channels=ChannelArgs(are_patterns=True),
         while_subscribed=True,
     ),
-    _row(
+    _declare(
         "punsubscribe",
         _punsubscribe,
         -1,
@@ -179,7 +179,7 @@ ROWS: Final[tuple[Command, ...]] = (
         complexity="O(N) for N patterns",
         while_subscribed=True,
     ),
-    _row(
+    _declare(
         "publish",
         _publish,
         3,
@@ -191,7 +191,7 @@ ROWS: Final[tuple[Command, ...]] = (
         channels=ChannelArgs(last=1),
         may_replicate=True,
     ),
-    _row(
+    _declare(
         "ssubscribe",
         _ssubscribe,
         -2,
@@ -203,7 +203,7 @@ ROWS: Final[tuple[Command, ...]] = (
         channels=ChannelArgs(is_sharded=True),
         while_subscribed=True,
     ),
-    _row(
+    _declare(
         "sunsubscribe",
         _sunsubscribe,
         -1,
@@ -215,7 +215,7 @@ ROWS: Final[tuple[Command, ...]] = (
         channels=ChannelArgs(is_sharded=True, is_checked=False),
         while_subscribed=True,
     ),
-    _row(
+    _declare(
         "spublish",
         _spublish,
         3,
@@ -232,7 +232,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "pubsub",
         "Inspects the subscriptions.",
         (
-            _row(
+            _declare(
                 "pubsub|channels",
                 _channels,
                 -2,
@@ -242,7 +242,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="2.8.0",
                 complexity="O(N) for N channels",
             ),
-            _row(
+            _declare(
                 "pubsub|numsub",
                 _numsub,
                 -2,
@@ -252,7 +252,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="2.8.0",
                 complexity="O(N) for N channels",
             ),
-            _row(
+            _declare(
                 "pubsub|numpat",
                 _numpat,
                 2,
@@ -261,7 +261,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Counts the different patterns.",
                 since="2.8.0",
             ),
-            _row(
+            _declare(
                 "pubsub|shardchannels",
                 _shard_channels,
                 -2,
@@ -271,7 +271,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 since="7.0.0",
                 complexity="O(N) for N channels",
             ),
-            _row(
+            _declare(
                 "pubsub|shardnumsub",
                 _shard_numsub,
                 -2,

@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import Args, Support
 from marram.foundation.env.shared_values import RING_BYTES
 from marram.foundation.knobs import knob
@@ -98,8 +98,8 @@ def _neighbours(space: Space, key: bytes, reverse: bool) -> Iterator[bytes]:
         key = keys[-1]
 
 
-ROWS: Final = (
-    row(
+COMMANDS: Final = (
+    declare(
         "marram",
         "getahead",
         getahead,

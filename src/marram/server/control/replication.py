@@ -14,7 +14,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
 from marram.foundation.coding.event import read_places
 from marram.foundation.protocol.replies import OK, Reply
@@ -158,10 +158,10 @@ _FOLLOWS_NOTE: Final = (
     "it was copied from, or that was copied from it. The role survives restarts."
 )
 
-_row: Final = partial(row, "server", support=Support.PARTIAL, control=True)
+_declare: Final = partial(declare, "server", support=Support.PARTIAL, control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "replicaof",
         _replicaof,
         3,
@@ -172,7 +172,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="5.0.0",
         note=_FOLLOWS_NOTE,
     ),
-    _row(
+    _declare(
         "slaveof",
         _replicaof,
         3,
@@ -181,7 +181,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "The older name of REPLICAOF.",
         note="As REPLICAOF.",
     ),
-    _row(
+    _declare(
         "role",
         _role,
         1,
@@ -192,7 +192,7 @@ ROWS: Final[tuple[Command, ...]] = (
         support=Support.FULL,
         categories="dangerous admin",
     ),
-    row(
+    declare(
         "generic",
         "wait",
         _wait,
@@ -205,7 +205,7 @@ ROWS: Final[tuple[Command, ...]] = (
         tips="request_policy:all_shards response_policy:agg_min",
         control=True,
     ),
-    row(
+    declare(
         "generic",
         "waitaof",
         _waitaof,
@@ -216,7 +216,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="7.2.0",
         control=True,
     ),
-    row(
+    declare(
         "marram",
         "position",
         _position,
@@ -228,7 +228,7 @@ ROWS: Final[tuple[Command, ...]] = (
         support=Support.OWN,
         control=True,
     ),
-    row(
+    declare(
         "marram",
         "waitpos",
         _waitpos,
@@ -240,7 +240,7 @@ ROWS: Final[tuple[Command, ...]] = (
         support=Support.OWN,
         control=True,
     ),
-    row(
+    declare(
         "marram",
         "acks",
         _acks,

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import Args, Command, CommandError, Support
 from marram.commands.subcommands import container
 from marram.foundation.protocol.replies import OK, Reply
@@ -74,12 +74,12 @@ def _debug(context: Context, args: Args) -> Reply:
 _WORDS: Final = "noscript stale skip_monitor no_mandatory_keys movablekeys"
 
 
-def script_row(
+def declare_script(
     name: str, run: Callable[[Context, Args], Reply], what: str, since: str, summary: str
 ) -> Command:
-    """Return the row of EVAL, FCALL or a variant. what: the name of its first argument."""
+    """Return the declaration of EVAL, FCALL or a variant. what: the name of its first argument."""
     reads_only = name.endswith("_ro")
-    return row(
+    return declare(
         "scripting",
         name,
         run,
@@ -97,13 +97,13 @@ def script_row(
     )
 
 
-_row: Final = partial(row, "scripting", since="2.6.0", control=True)
+_declare: Final = partial(declare, "scripting", since="2.6.0", control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
-    script_row("eval", _eval, "script", "2.6.0", "Runs a script in Lua, as one batch."),
-    script_row("evalsha", _evalsha, "sha1", "2.6.0", "Runs a cached script."),
-    script_row("eval_ro", _eval_ro, "script", "7.0.0", "Runs a script that writes nothing."),
-    script_row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    declare_script("eval", _eval, "script", "2.6.0", "Runs a script in Lua, as one batch."),
+    declare_script("evalsha", _evalsha, "sha1", "2.6.0", "Runs a cached script."),
+    declare_script("eval_ro", _eval_ro, "script", "7.0.0", "Runs a script that writes nothing."),
+    declare_script(
         "evalsha_ro", _evalsha_ro, "sha1", "7.0.0", "Runs a cached script that writes nothing."
     ),
     container(
@@ -111,7 +111,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "scripting",
         "Manages the script cache.",
         (
-            _row(
+            _declare(
                 "script|load",
                 _load,
                 3,
@@ -121,7 +121,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 complexity="O(N) with N being the length in bytes of the script body.",
                 tips="request_policy:all_nodes response_policy:all_succeeded",
             ),
-            _row(
+            _declare(
                 "script|exists",
                 _exists,
                 -3,
@@ -131,7 +131,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 complexity="O(N) with N being the number of scripts to check.",
                 tips="request_policy:all_shards response_policy:agg_logical_and",
             ),
-            _row(
+            _declare(
                 "script|flush",
                 _flush,
                 -2,
@@ -141,7 +141,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 complexity="O(N) with N being the number of scripts in cache",
                 tips="request_policy:all_nodes response_policy:all_succeeded",
             ),
-            _row(
+            _declare(
                 "script|kill",
                 _kill,
                 2,
@@ -150,7 +150,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Ends the script that runs, if it has written nothing.",
                 tips="request_policy:all_shards response_policy:one_succeeded",
             ),
-            _row(
+            _declare(
                 "script|debug",
                 _debug,
                 3,

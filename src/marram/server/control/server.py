@@ -13,7 +13,7 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer, wrong_arity
 from marram.commands.subcommands import container
 from marram.foundation.protocol.replies import NO_REPLY, OK, Reply, Simple, Verbatim
@@ -232,14 +232,14 @@ def _shutdown(context: Context, args: Args) -> Reply:
 
 _ADMIN: Final = "admin noscript loading stale"
 
-_row: Final = partial(row, "server", control=True)
+_declare: Final = partial(declare, "server", control=True)
 
 _CONFIG: Final = container(
     "config",
     "server",
     "Reads and changes the configuration while the server runs.",
     (
-        _row(
+        _declare(
             "config|get",
             _config_get,
             -3,
@@ -249,7 +249,7 @@ _CONFIG: Final = container(
             since="2.0.0",
             complexity="O(N) for N parameters",
         ),
-        _row(
+        _declare(
             "config|set",
             _config_set,
             -4,
@@ -259,7 +259,7 @@ _CONFIG: Final = container(
             since="2.0.0",
             tips="request_policy:all_nodes response_policy:all_succeeded",
         ),
-        _row(
+        _declare(
             "config|resetstat",
             _config_resetstat,
             2,
@@ -268,7 +268,7 @@ _CONFIG: Final = container(
             "Sets the counters that INFO shows to zero.",
             since="2.0.0",
         ),
-        _row(
+        _declare(
             "config|rewrite",
             _config_rewrite,
             2,
@@ -285,7 +285,7 @@ _CONFIG: Final = container(
 
 _COMPACTS: Final = "admin noscript no_multi"
 
-_own: Final = partial(row, "marram", since="0.1.0", support=Support.OWN, control=True)
+_own: Final = partial(declare, "marram", since="0.1.0", support=Support.OWN, control=True)
 
 _COMPACT: Final = container(
     "compact",
@@ -327,8 +327,8 @@ _COMPACT: Final = container(
     support=Support.OWN,
 )
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "info",
         _info,
         -1,
@@ -339,7 +339,7 @@ ROWS: Final[tuple[Command, ...]] = (
         tips="nondeterministic_output request_policy:all_shards response_policy:special",
     ),
     _CONFIG,
-    _row(
+    _declare(
         "time",
         _time,
         1,
@@ -349,7 +349,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="2.6.0",
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "dbsize",
         _dbsize,
         -1,
@@ -359,7 +359,7 @@ ROWS: Final[tuple[Command, ...]] = (
         categories="keyspace",
         tips="request_policy:all_shards response_policy:agg_sum",
     ),
-    _row(
+    _declare(
         "lolwut",
         _lolwut,
         -1,
@@ -370,7 +370,7 @@ ROWS: Final[tuple[Command, ...]] = (
         support=Support.PARTIAL,
         note="Draws no picture.",
     ),
-    row(
+    declare(
         "generic",
         "randomkey",
         _randomkey,
@@ -381,7 +381,7 @@ ROWS: Final[tuple[Command, ...]] = (
         tips="nondeterministic_output request_policy:all_shards",
         control=True,
     ),
-    _row(
+    _declare(
         "save",
         _save,
         1,
@@ -390,7 +390,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Makes a checkpoint and answers when it is done. Other clients are not blocked.",
         complexity="O(N) for N keys",
     ),
-    _row(
+    _declare(
         "bgsave",
         _bgsave,
         -1,
@@ -398,7 +398,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "[SCHEDULE]",
         "Starts a checkpoint in the background.",
     ),
-    _row(
+    _declare(
         "bgrewriteaof",
         _bgrewriteaof,
         1,
@@ -406,7 +406,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "",
         "Starts a checkpoint in the background, or schedules one.",
     ),
-    _row(
+    _declare(
         "lastsave",
         _lastsave,
         1,
@@ -416,7 +416,7 @@ ROWS: Final[tuple[Command, ...]] = (
         categories="dangerous admin",
         tips="nondeterministic_output",
     ),
-    _row(
+    _declare(
         "shutdown",
         _shutdown,
         -1,
@@ -453,6 +453,6 @@ ROWS: Final[tuple[Command, ...]] = (
         "gives a digest of the data instead, and the mark and time to pass to another server.",
         complexity="O(N) for N bytes",
     ),
-    *diagnostics.ROWS,
-    *absent.ROWS,
+    *diagnostics.COMMANDS,
+    *absent.COMMANDS,
 )

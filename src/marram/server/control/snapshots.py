@@ -32,7 +32,7 @@ from typing import Final, NamedTuple
 from marram import compiled
 from marram.commands.conditional import DEL, SET, lock_options
 from marram.commands.extensions import DEFAULT_LIMIT, MAX_ANSWER_BYTES, SLICE, limit_of
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import (
     SYNTAX,
     WRONG_TYPE,
@@ -494,15 +494,15 @@ _WRITE: Final = (
     "(write: PUT (put: key value deadline-ms:unix-time)|DEL key"
     "|DELRANGE (delrange: start:string stop:string))"
 )
-_row: Final = partial(row, "marram", since="0.1.0", support=Support.OWN, control=True)
+_declare: Final = partial(declare, "marram", since="0.1.0", support=Support.OWN, control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
+COMMANDS: Final[tuple[Command, ...]] = (
     container(
         "snapshot",
         "marram",
         "Point-in-time views of the data.",
         (
-            _row(
+            _declare(
                 "snapshot|open",
                 _open,
                 2,
@@ -511,7 +511,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "Opens a snapshot of the selected database; gives its id and position.",
                 categories="read",
             ),
-            _row(
+            _declare(
                 "snapshot|lock",
                 _lock,
                 -2,
@@ -526,7 +526,7 @@ ROWS: Final[tuple[Command, ...]] = (
             ),
             # SNAPSHOT GET reads what this shard had when the snapshot was opened, so it is not
             # redirected if a key's slot has moved since.
-            _row(
+            _declare(
                 "snapshot|get",
                 _get,
                 -4,
@@ -538,7 +538,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 categories="read",
                 routed_by_keys=False,
             ),
-            _row(
+            _declare(
                 "snapshot|scan",
                 partial(_or_new, _scan),
                 -5,
@@ -549,7 +549,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 find_ranges=lambda args: [(args[3], args[4] or None)],
                 categories="read",
             ),
-            _row(
+            _declare(
                 "snapshot|count",
                 partial(_or_new, _count),
                 -5,
@@ -560,7 +560,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 find_ranges=lambda args: [(args[3], args[4] or None)],
                 categories="read",
             ),
-            _row(
+            _declare(
                 "snapshot|keys",
                 partial(_or_new, _keys),
                 -5,
@@ -571,7 +571,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 find_ranges=lambda args: [(args[3], args[4] or None)],
                 categories="read",
             ),
-            _row(
+            _declare(
                 "snapshot|changed",
                 _changed,
                 -3,
@@ -582,7 +582,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 find_ranges=_changed_ranges,
                 categories="read",
             ),
-            _row(
+            _declare(
                 "snapshot|close",
                 _close,
                 3,
@@ -596,7 +596,7 @@ ROWS: Final[tuple[Command, ...]] = (
         support=Support.OWN,
         uses_data=True,
     ),
-    _row(
+    _declare(
         "commitat",
         commitat,
         -4,

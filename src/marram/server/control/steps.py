@@ -18,7 +18,7 @@ from typing import Final
 from marram.commands import lock_steps, queue_steps
 from marram.commands.conditional import DEL, SET
 from marram.commands.context import ANY_TYPE, Awaited
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import Args, Command, CommandError, KeyRange, Support, integer
 from marram.commands.steps import AGAIN, FOR_EVER_MS, Argument, Number, Step, Text, Wait
 from marram.errors import InvalidArgument
@@ -125,8 +125,8 @@ def _ranges(args: Args) -> list[KeyRange]:
     return [(args[1], after_prefix(args[1]))]
 
 
-ROWS: Final[tuple[Command, ...]] = (
-    row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    declare(
         "marram",
         "step",
         _step,
@@ -145,7 +145,7 @@ ROWS: Final[tuple[Command, ...]] = (
             DEL,
             *(
                 each
-                for command in snapshots.ROWS
+                for command in snapshots.COMMANDS
                 for each in command.subcommands or (command,)
                 if each.name in ("snapshot|open", "snapshot|get", "snapshot|scan", "commitat")
             ),

@@ -1,8 +1,8 @@
-"""The command table: collects the rows of all families, and finds a command by its name.
+"""The command table: collects the commands of all families, and finds one by its name.
 
-Each name occurs once. Subcommands are not listed here, but in their container's row.
+Each name occurs once. Subcommands are not listed here, but in their container's declaration.
 
-Not here: the rows themselves, which stand beside their handlers.
+Not here: the declarations themselves, which stand beside their handlers.
 Threading: immutable after import.
 """
 
@@ -54,49 +54,49 @@ from marram.server.control import (
     transactions,
 )
 
-# connection.ROWS and server.ROWS include the rows of further modules, such as clients.py.
+# connection.COMMANDS and server.COMMANDS include those of further modules, such as clients.py.
 _FAMILIES: Final[tuple[tuple[Command, ...], ...]] = (
-    strings.ROWS,
-    acl.ROWS,
-    counters.ROWS,
-    lcs.ROWS,
-    bitmaps.ROWS,
-    bitfield.ROWS,
-    hyperloglog.ROWS,
-    keys.ROWS,
-    expiry.ROWS,
-    scan.ROWS,
-    extensions.ROWS,
-    conditional.ROWS,
-    snapshots.ROWS,
-    steps.ROWS,
-    read_ahead.ROWS,
-    changes.ROWS,
-    forwarded.ROWS,
-    transactions.ROWS,
-    scripting.ROWS,
-    functions.ROWS,
-    hashes.ROWS,
-    hash_deadlines.ROWS,
-    lists.ROWS,
-    sets.ROWS,
-    sorted_sets.ROWS,
-    sorted_set_joins.ROWS,
-    geo.ROWS,
-    sorting.ROWS,
-    dumping.ROWS,
-    copying.ROWS,
-    streams.ROWS,
-    stream_admin.ROWS,
-    pubsub.ROWS,
-    connection.ROWS,
-    replication.ROWS,
-    cluster.ROWS,
-    server.ROWS,
+    strings.COMMANDS,
+    acl.COMMANDS,
+    counters.COMMANDS,
+    lcs.COMMANDS,
+    bitmaps.COMMANDS,
+    bitfield.COMMANDS,
+    hyperloglog.COMMANDS,
+    keys.COMMANDS,
+    expiry.COMMANDS,
+    scan.COMMANDS,
+    extensions.COMMANDS,
+    conditional.COMMANDS,
+    snapshots.COMMANDS,
+    steps.COMMANDS,
+    read_ahead.COMMANDS,
+    changes.COMMANDS,
+    forwarded.COMMANDS,
+    transactions.COMMANDS,
+    scripting.COMMANDS,
+    functions.COMMANDS,
+    hashes.COMMANDS,
+    hash_deadlines.COMMANDS,
+    lists.COMMANDS,
+    sets.COMMANDS,
+    sorted_sets.COMMANDS,
+    sorted_set_joins.COMMANDS,
+    geo.COMMANDS,
+    sorting.COMMANDS,
+    dumping.COMMANDS,
+    copying.COMMANDS,
+    streams.COMMANDS,
+    stream_admin.COMMANDS,
+    pubsub.COMMANDS,
+    connection.COMMANDS,
+    replication.COMMANDS,
+    cluster.COMMANDS,
+    server.COMMANDS,
 )
 
 TABLE: Final[dict[bytes, Command]] = {
-    row.name.encode("ascii"): row for row in chain.from_iterable(_FAMILIES)
+    command.name.encode("ascii"): command for command in chain.from_iterable(_FAMILIES)
 }
 """Every command by its name in lower case."""
 
@@ -104,5 +104,5 @@ assert len(TABLE) == sum(map(len, _FAMILIES)), "two commands have the same name"
 
 
 def lookup(name: bytes) -> Command | None:
-    """The row of a command, its name in any case, or None."""
+    """The declaration of a command, its name in any case, or None."""
     return TABLE.get(name) or TABLE.get(name.lower())

@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, integer
 from marram.foundation.protocol.replies import OK, Reply, SetReply
 from marram.server.control.context import Context
@@ -158,10 +158,10 @@ def _getredir(context: Context, args: Args) -> Reply:
     return -1 if options is None else options.redirect
 
 
-_row: Final = partial(row, "connection", since="6.0.0", control=True)
+_declare: Final = partial(declare, "connection", since="6.0.0", control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "client|tracking",
         _tracking,
         -3,
@@ -169,7 +169,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "(ON|OFF) [REDIRECT client-id] [PREFIX prefix...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
         "Sends the client invalidations for keys that it read, or for key prefixes.",
     ),
-    _row(
+    _declare(
         "client|trackinginfo",
         _tracking_info,
         2,
@@ -178,7 +178,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives the tracking options.",
         since="6.2.0",
     ),
-    _row(
+    _declare(
         "client|caching",
         _caching,
         3,
@@ -186,7 +186,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "(YES|NO)",
         "Says whether the client caches what the next command gives.",
     ),
-    _row(
+    _declare(
         "client|getredir",
         _getredir,
         2,

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.commands.grammar import row
+from marram.commands.grammar import declare
 from marram.commands.spec import Args, Command
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.protocol.replies import OK, Reply
@@ -59,10 +59,10 @@ def _unwatch(context: Context, args: Args) -> Reply:
     return OK
 
 
-_row: Final = partial(row, "transactions", control=True)
+_declare: Final = partial(declare, "transactions", control=True)
 
-ROWS: Final[tuple[Command, ...]] = (
-    _row(
+COMMANDS: Final[tuple[Command, ...]] = (
+    _declare(
         "multi",
         _multi,
         1,
@@ -72,7 +72,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="1.2.0",
         skips_queue=True,
     ),
-    _row(
+    _declare(
         "exec",
         _exec,
         1,
@@ -83,7 +83,7 @@ ROWS: Final[tuple[Command, ...]] = (
         complexity="Depends on commands in the transaction.",
         skips_queue=True,
     ),
-    _row(
+    _declare(
         "discard",
         _discard,
         1,
@@ -93,7 +93,7 @@ ROWS: Final[tuple[Command, ...]] = (
         since="2.0.0",
         skips_queue=True,
     ),
-    _row(
+    _declare(
         "watch",
         _watch,
         -2,
@@ -105,7 +105,7 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RO",
         skips_queue=True,
     ),
-    _row(
+    _declare(
         "unwatch",
         _unwatch,
         1,

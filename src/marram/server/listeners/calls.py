@@ -473,9 +473,9 @@ class Calls:
 
     def check_permission(self, user: User, command: bytes, ends: Ends) -> None:
         """Raise Refused, and record that in ACL LOG, unless `user` may run `command`."""
-        row = self._node.commands.lookup(command)
-        assert row is not None
-        denied = user.denies(row, [command])
+        declared = self._node.commands.lookup(command)
+        assert declared is not None
+        denied = user.denies(declared, [command])
         if denied is not None:
             with self._session(*ends()) as session:
                 self._node.logins.accept(session, user)
@@ -609,14 +609,16 @@ class Calls:
 
     def is_read_only(self, args: list[bytes]) -> bool:
         """Whether a command is known and changes nothing."""
-        row = self._node.commands.lookup(args[0])
-        return row is not None and "readonly" in row.flags
+        command = self._node.commands.lookup(args[0])
+        return command is not None and "readonly" in command.flags
 
     def keys_of(self, args: list[bytes]) -> list[bytes]:
         """Return the keys among a command's arguments; none if the command is invalid."""
-        row = self._node.commands.lookup(args[0])
-        fits = row is not None and row.accepts(len(args))
-        return [args[at] for at in row.key_indexes(args)] if row is not None and fits else []
+        command = self._node.commands.lookup(args[0])
+        fits = command is not None and command.accepts(len(args))
+        return (
+            [args[at] for at in command.key_indexes(args)] if command is not None and fits else []
+        )
 
     def _leader_for(self, reply: ErrorReply) -> str | None:
         """Return the address, for this protocol, of the server to redirect to; None if unknown."""

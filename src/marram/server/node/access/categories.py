@@ -1,6 +1,6 @@
 """What the ACL check needs from the command table: categories, and the rights on each key.
 
-Not here: facts about particular commands; those are all in the rows (commands/spec.py).
+Not here: facts about particular commands; those are all in the declarations (commands/spec.py).
 Threading: pure functions.
 """
 
@@ -63,15 +63,15 @@ WRITE: Final = 2
 """The rights that a command needs on a key, as bits."""
 
 
-def categories(row: Command) -> list[str]:
+def categories(command: Command) -> list[str]:
     """Return the ACL categories of a command, without their @."""
-    found = row.categories.split()
-    if not found and not row.subcommands and row.group in _GROUP_CATEGORIES:
-        found.append(_GROUP_CATEGORIES[row.group])
+    found = command.categories.split()
+    if not found and not command.subcommands and command.group in _GROUP_CATEGORIES:
+        found.append(_GROUP_CATEGORIES[command.group])
     for flag, words in _FLAG_CATEGORIES.items():
-        if flag in row.flags and not (flag == "readonly" and row.group == "scripting"):
+        if flag in command.flags and not (flag == "readonly" and command.group == "scripting"):
             found += words.split()
-    found.append("fast" if "fast" in row.flags else "slow")
+    found.append("fast" if "fast" in command.flags else "slow")
     return found
 
 

@@ -179,74 +179,80 @@ class Selector:
 
     # -- checking ----------------------------------------------------------------------------------
 
-    def denies(self, row: Command, args: Args) -> Denied | None:
+    def denies(self, command: Command, args: Args) -> Denied | None:
         """Return why this selector denies a call, or None if it allows it."""
         # HOT: this method runs for every command of a restricted user.
-        allowed, rights, forbidden = self._known.get(row.name) or self._learn(row)
+        allowed, rights, forbidden = self._known.get(command.name) or self._learn(command)
         if allowed is not True and not (allowed and len(args) > 1 and args[1].lower() in allowed):
-            needs_name = row.changes_all and self._rules_allow(row, by_category=True) is True
-            return Denied("command", row.name.encode(), needs_name=needs_name)
-        if forbidden and row.find_writes is not None:
-            for keyword in row.find_writes(args):
+            needs_name = (
+                command.changes_all and self._rules_allow(command, by_category=True) is True
+            )
+            return Denied("command", command.name.encode(), needs_name=needs_name)
+        if forbidden and command.find_writes is not None:
+            for keyword in command.find_writes(args):
                 if keyword in forbidden:
                     return Denied("command", forbidden[keyword].encode())
         if self.keys is not None:
-            indexes = row.key_indexes(args)
-            if indexes and row.find_access is not None:
-                rights = list(map(rights_for, row.find_access(args)))
+            indexes = command.key_indexes(args)
+            if indexes and command.find_access is not None:
+                rights = list(map(rights_for, command.find_access(args)))
             for passed, index in enumerate(indexes):
                 if not _has_key(self.keys, args[index], rights[min(passed, len(rights) - 1)]):
                     return Denied("key", args[index], passed)
-            if row.find_ranges is not None and (denied := self._denies_range(row, args)):
+            if command.find_ranges is not None and (denied := self._denies_range(command, args)):
                 return denied
-        if (channels := row.channels) is not None and channels.is_checked:
+        if (channels := command.channels) is not None and channels.is_checked:
             for passed, name in enumerate(channels.named_in(args)):
                 if not self.has_channel(name, is_pattern=channels.are_patterns):
                     return Denied("channel", name, passed)
         return None
 
-    def _learn(self, row: Command) -> _Permit:
+    def _learn(self, command: Command) -> _Permit:
         """Cache the part of a command's check that does not depend on its arguments."""
-        allowed = "no_auth" in row.flags or row.is_for_all or self.allows(row)
-        forbidden = {word: it.name for word, it in row.writes_as if self.allows(it) is not True}
-        self._known[row.name] = allowed, list(map(rights_for, row.access_parts())), forbidden
-        return self._known[row.name]
+        allowed = "no_auth" in command.flags or command.is_for_all or self.allows(command)
+        forbidden = {word: it.name for word, it in command.writes_as if self.allows(it) is not True}
+        self._known[command.name] = (
+            allowed,
+            list(map(rights_for, command.access_parts())),
+            forbidden,
+        )
+        return self._known[command.name]
 
-    def _denies_range(self, row: Command, args: Args) -> Denied | None:
+    def _denies_range(self, command: Command, args: Args) -> Denied | None:
         """Return why the key patterns do not cover one of a call's key ranges, or None."""
         # SORT only reads the keys that its patterns name, even if it stores the result.
-        access = _BOTH if row.writes and row.find_patterns is None else READ
+        access = _BOTH if command.writes and command.find_patterns is None else READ
         usable = [pattern for pattern in self.keys or () if pattern.access & access == access]
-        for start, stop in row.ranges(args):
+        for start, stop in command.ranges(args):
             if not any(pattern.covers(start, stop) for pattern in usable):
-                patterns = row.find_patterns(args) if row.find_patterns else []
+                patterns = command.find_patterns(args) if command.find_patterns else []
                 option, name = next((p for p in patterns if b"*" in p[1]), ("", start))
-                return Denied("key", name, len(row.key_indexes(args)), option)
+                return Denied("key", name, len(command.key_indexes(args)), option)
         return None
 
-    def allows(self, row: Command) -> bool | frozenset[bytes]:
+    def allows(self, command: Command) -> bool | frozenset[bytes]:
         """Return whether the rules allow a command, or the set of allowed first arguments."""
-        if not all(self.allows(other) is True for other in row.stands_for):
+        if not all(self.allows(other) is True for other in command.stands_for):
             return False
         writes_all = self.keys is None or any(p.text == "*" and p.access & WRITE for p in self.keys)
-        return self._rules_allow(row, by_category=writes_all or not row.changes_all)
+        return self._rules_allow(command, by_category=writes_all or not command.changes_all)
 
-    def _rules_allow(self, row: Command, *, by_category: bool) -> bool | frozenset[bytes]:
+    def _rules_allow(self, command: Command, *, by_category: bool) -> bool | frozenset[bytes]:
         """Apply the rules in order. by_category: a category can allow it, and not only deny it."""
         allowed: bool = self.is_open and by_category
         first: list[bytes] = []
-        container = row.name.partition("|")[0]
-        groups = categories(row)
+        container = command.name.partition("|")[0]
+        groups = categories(command)
         for rule in self.rules:
             name = rule[1:]
             if name.startswith("@"):
                 fits = name[1:] in groups and (by_category or rule[0] == "-")
-            elif "|" in name and "|" not in row.name and name.partition("|")[0] == row.name:
-                if not row.subcommands:
+            elif "|" in name and "|" not in command.name and name.partition("|")[0] == command.name:
+                if not command.subcommands:
                     first.append(_raw(name.partition("|")[2]))
                 continue
             else:
-                fits = name in (row.name, container)
+                fits = name in (command.name, container)
             if fits:
                 allowed, first = rule[0] == "+", []
         return allowed or frozenset(first) or False
@@ -300,14 +306,14 @@ class User:
         rules = [*self.flags, *hashes, str(own), *[f"({selector})" for selector in more]]
         return " ".join(["user", self.name, *rules])
 
-    def denies(self, row: Command, args: Args) -> Denied | None:
+    def denies(self, command: Command, args: Args) -> Denied | None:
         """Return why a call may not run, or None if it may.
 
         If all selectors deny it, the reason comes from the one that got furthest in its checks.
         """
         found: Denied | None = None
         for selector in self.selectors:
-            denied = selector.denies(row, args)
+            denied = selector.denies(command, args)
             if denied is None:
                 return None
             if found is None or _progress(denied) > _progress(found):
@@ -607,12 +613,12 @@ def _check_command(rule: str, find: Find) -> None:
         if name[1:] not in CATEGORIES:
             raise RuleError(UNKNOWN)
         return
-    row = find(_raw(first))
-    if row is None:
+    command = find(_raw(first))
+    if command is None:
         raise RuleError(UNKNOWN)
     if not bar:
         return
-    subcommands = [sub.name for sub in row.subcommands]
+    subcommands = [sub.name for sub in command.subcommands]
     if "|" in second:
         raise RuleError(_NO_FIRST if name.rpartition("|")[0] in subcommands else UNKNOWN)
     if not second:

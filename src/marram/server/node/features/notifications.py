@@ -1,8 +1,9 @@
 """Keyspace notifications: Pub/Sub messages that report what happened to which key.
 
 Before a command's batch is written, of() derives the events from its changes and from the names
-in the command's row (Command.events). publish_events() then publishes them on Redis's channels, but
-not before the batch is committed. With notifications off, a write pays for one truth test.
+in the command's declaration (Command.events). publish_events() then publishes them on Redis's
+channels, but not before the batch is committed. With notifications off, a write pays for one truth
+test.
 
 A message is sent once, to the clients that are subscribed at that time. A client that must not miss
 a change reads the change feed instead (feeds.py).
