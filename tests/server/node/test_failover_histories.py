@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from marram.foundation.protocol.replies import OK
-from marram.storage.log.reader import LogReader, read_header
+from marram.storage.log.decoder import LogDecoder, read_header
 from tests.server.node.harness import World
 from tests.server.node.replicas import Net, state, told
 from tests.server.node.test_lost_writes import keys_of, reasons, snapshot_and_later_writes, write
@@ -34,7 +34,7 @@ def saved_keys(world: World) -> set[bytes]:
     keys = set()
     for path in world.node.replication.diverged_files:
         with closing(world.env.open(path)) as file:
-            keys |= {each[2] for it in LogReader(file, read_header(file)) for each in it.changes}
+            keys |= {each[2] for it in LogDecoder(file, read_header(file)) for each in it.changes}
     return keys
 
 

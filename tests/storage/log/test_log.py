@@ -21,6 +21,7 @@ from marram.foundation.coding.batch import Batch, Change, changes_of, delete, en
 from marram.foundation.coding.checksum import KIND_CRC32, crc32, place_seed
 from marram.foundation.env.layout import log_path
 from marram.foundation.env.posix import PosixEnv
+from marram.storage.log.decoder import FrameDecoder, LogDecoder, Logged, ends_before, read_header
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME,
@@ -36,7 +37,6 @@ from marram.storage.log.format import (
     unpack_frame_header,
     unpack_header,
 )
-from marram.storage.log.reader import FrameReader, Logged, LogReader, ends_before, read_header
 from marram.storage.log.tail import LogScan
 from marram.storage.log.writer import LAST_RESERVE, RESERVE, FrameWriter, LogWriter
 from tests.depth import SEED, deep
@@ -71,12 +71,12 @@ def make_log(groups: list[int], *, sync: bool = True, env: MemoryEnv | None = No
     return env
 
 
-def read_log(env: MemoryEnv, promised: int = 0) -> tuple[list[Logged], LogReader]:
+def read_log(env: MemoryEnv, promised: int = 0) -> tuple[list[Logged], LogDecoder]:
     file = env.open(PATH)
     header = read_header(file)
     assert header is not None
-    reader = LogReader(file, header, promised)
-    return list(reader), reader
+    decoder = LogDecoder(file, header, promised)
+    return list(decoder), decoder
 
 
 def frame_starts(env: MemoryEnv) -> list[int]:
@@ -91,12 +91,12 @@ def frame_starts(env: MemoryEnv) -> list[int]:
 @settings(max_examples=deep(50))
 @given(st.lists(st.integers(1, 5), max_size=8))
 def test_batches_come_back_in_order(groups: list[int]) -> None:
-    batches, reader = read_log(make_log(groups))
+    batches, decoder = read_log(make_log(groups))
 
     assert [b.sequence for b in batches] == list(range(11, 11 + sum(groups)))
     assert all(b.changes == [put(0, b"key-%d" % b.sequence, b"v" * 10)] for b in batches)
-    assert reader.last_sequence == 10 + sum(groups)
-    assert reader.tail == 0
+    assert decoder.last_sequence == 10 + sum(groups)
+    assert decoder.tail == 0
 
 
 def test_a_log_grows_before_it_is_full() -> None:
@@ -204,11 +204,11 @@ def test_a_torn_last_frame_is_a_tail(lost: int) -> None:
     last = frame_starts(env)[-1]
     env.mutate(PATH, last + lost, bytes(len(env.contents(PATH)) - last - lost))
 
-    batches, reader = read_log(env)
+    batches, decoder = read_log(env)
 
     assert [b.sequence for b in batches] == [11, 12]
-    assert reader.end == last
-    assert 0 < reader.tail <= lost
+    assert decoder.end == last
+    assert 0 < decoder.tail <= lost
 
 
 def test_damage_before_a_later_promise_is_corruption() -> None:
@@ -227,10 +227,10 @@ def test_a_valid_frame_after_a_bad_one_without_a_promise_is_a_tail() -> None:
     second = frame_starts(env)[1]
     env.mutate(PATH, second + 5, b"\xff")
 
-    batches, reader = read_log(env)
+    batches, decoder = read_log(env)
 
     assert [b.sequence for b in batches] == [11]
-    assert reader.end == second
+    assert decoder.end == second
 
 
 @pytest.mark.parametrize("kind", ["damaged", "zeroed", "missing"])
@@ -257,10 +257,10 @@ def test_a_frame_moved_to_another_place_is_not_read() -> None:
     end = second + (second - first)
     env.mutate(PATH, end, data[first:second])  # a replayed copy right behind the last frame
 
-    batches, reader = read_log(env)
+    batches, decoder = read_log(env)
 
     assert [b.sequence for b in batches] == [11, 12]
-    assert reader.tail > 0
+    assert decoder.tail > 0
 
 
 @pytest.mark.parametrize("other", [HEADER._replace(store_id=bytes(16)), HEADER._replace(number=8)])
@@ -318,7 +318,7 @@ def test_an_intact_change_of_an_unknown_kind_is_a_later_releases() -> None:
         log.close()
         file = env.open(PATH)
         with pytest.raises(UnsupportedFormat, match=f"^{PATH} @ .*later release"):
-            list(LogReader(file, HEADER))
+            list(LogDecoder(file, HEADER))
 
 
 def test_header_round_trip() -> None:
@@ -338,13 +338,13 @@ def test_every_flipped_byte_is_noticed_or_cuts_the_tail() -> None:
         flipped[at] ^= 1 << (at % 8)
         env.put_file(PATH, bytes(flipped))
         try:
-            batches, reader = read_log(env)
+            batches, decoder = read_log(env)
         except Corruption as error:
             assert error.path == PATH
         else:
             assert at >= last, f"byte {at} was flipped and nobody noticed"
             assert batches == expected[:3]
-            assert reader.tail > 0
+            assert decoder.tail > 0
 
 
 def header_fields(size: int) -> bytearray:
@@ -421,7 +421,7 @@ def test_mangled_logs_never_crash_the_reader() -> None:
         file = _Bytes(bytes(data))
         try:
             header = read_header(file)
-            batches = [] if header is None else list(LogReader(file, header))
+            batches = [] if header is None else list(LogDecoder(file, header))
         except Error:
             outcomes["refused"] += 1
             continue
@@ -462,21 +462,21 @@ class Heard:
 def test_replay_hands_over_what_comes_after_a_sequence_number(after: int) -> None:
     env = make_log([1, 3, 2])
     heard = Heard()
-    reader = LogReader(env.open(PATH), HEADER)
+    decoder = LogDecoder(env.open(PATH), HEADER)
 
-    count = reader.replay(heard, after, 2**20)
+    count = decoder.replay(heard, after, 2**20)
 
     expected = [put(0, b"key-%d" % n, b"v" * 10) for n in range(max(after, 10) + 1, 17)]
     assert heard.changes == expected
     assert count == len(expected)
     assert set(heard.sequences) <= {16}
-    assert (reader.last_sequence, reader.epoch, reader.time_ms) == (16, 4, 1014)
+    assert (decoder.last_sequence, decoder.epoch, decoder.time_ms) == (16, 4, 1014)
 
 
 def test_replay_hands_over_a_long_log_in_parts() -> None:
     heard = Heard()
 
-    LogReader(make_log([2] * 5).open(PATH), HEADER).replay(heard, 0, 3 * len(batch_of(11)))
+    LogDecoder(make_log([2] * 5).open(PATH), HEADER).replay(heard, 0, 3 * len(batch_of(11)))
 
     assert heard.changes == [put(0, b"key-%d" % n, b"v" * 10) for n in range(11, 21)]
     assert heard.sequences == [14, 18, 20]
@@ -497,7 +497,7 @@ def test_a_malformed_batch_is_corruption_at_its_place() -> None:
     assert caught.value.offset == place
     heard = Heard()
     with pytest.raises(Corruption, match="keyspace 77 out of range") as caught:
-        LogReader(env.open(PATH), HEADER).replay(heard, 0, 2**26)
+        LogDecoder(env.open(PATH), HEADER).replay(heard, 0, 2**26)
     assert caught.value.offset == place
     assert heard.changes == []
 
@@ -505,7 +505,7 @@ def test_a_malformed_batch_is_corruption_at_its_place() -> None:
 def test_a_sequence_number_beyond_all_is_refused() -> None:
     env = make_log([])
     with pytest.raises(Corruption, match="sequence number"):
-        LogReader(env.open(PATH), HEADER._replace(base_sequence=2**63))
+        LogDecoder(env.open(PATH), HEADER._replace(base_sequence=2**63))
 
 
 @pytest.mark.parametrize("size", [1, 2**20 - 300, 2**20, 3 * 2**20 + 5])
@@ -519,7 +519,7 @@ def test_frames_are_read_across_the_windows_of_the_file(size: int) -> None:
     log.close()
     heard = Heard()
 
-    LogReader(env.open(PATH), HEADER).replay(heard, 0, 2**26)
+    LogDecoder(env.open(PATH), HEADER).replay(heard, 0, 2**26)
 
     assert encode(heard.changes[:3]) == encode(
         [
@@ -532,7 +532,7 @@ def test_frames_are_read_across_the_windows_of_the_file(size: int) -> None:
 
 
 def test_a_header_read_in_place_is_what_unpack_says() -> None:
-    """20,000 headers, their checksum right, one number in each strange: what FrameReader takes."""
+    """20,000 headers, their checksum right, one number in each strange: what FrameDecoder takes."""
     import random
 
     rng = random.Random(3)
@@ -557,7 +557,7 @@ def test_a_header_read_in_place_is_what_unpack_says() -> None:
 def _taken_headers(data: bytes) -> Iterator[FrameHeader]:
     """Headers of the frames that a reader finds, until one is not whole or lies."""
     try:
-        for header, _ in FrameReader(_Bytes(data), LOG, HEADER).frames():
+        for header, _ in FrameDecoder(_Bytes(data), LOG, HEADER).frames():
             yield header
     except Corruption:
         return
@@ -589,12 +589,12 @@ def test_the_checksum_of_the_history_is_the_crc_of_all_its_bytes() -> None:
     header = read_header(env.open(PATH))
     assert header == HEADER
     for at in (9, 10, 11, 13, 16, 17):
-        reader = LogReader(env.open(PATH), HEADER, end, chain_at=at)
-        assert len(list(reader)) == 6
+        decoder = LogDecoder(env.open(PATH), HEADER, end, chain_at=at)
+        assert len(list(decoder)) == 6
         folded = zlib.crc32(b"".join(batches[: at - 10]), CHAIN)
-        assert reader.noted_chain == (folded if 10 <= at <= 16 else None)
-    assert reader.chain == zlib.crc32(b"".join(batches), CHAIN)
-    assert (reader.batch_epoch, reader.epoch, reader.end) == (5, 9, end)
+        assert decoder.noted_chain == (folded if 10 <= at <= 16 else None)
+    assert decoder.chain == zlib.crc32(b"".join(batches), CHAIN)
+    assert (decoder.batch_epoch, decoder.epoch, decoder.end) == (5, 9, end)
 
 
 def test_the_borders_of_frames_do_not_matter() -> None:
@@ -623,7 +623,7 @@ def test_a_mark_that_does_not_fit_what_came_before_is_corruption() -> None:
     log.mark(11, 4, 0)
     log.close()
     with pytest.raises(Corruption, match="differs from what was written") as caught:
-        list(LogReader(env.open(PATH), HEADER))
+        list(LogDecoder(env.open(PATH), HEADER))
     assert caught.value.offset == at
     scan = LogScan(env.open(PATH), HEADER)
     assert scan.next(log.end) is not None
@@ -669,7 +669,7 @@ def test_every_flipped_byte_of_a_marked_log_is_noticed() -> None:
         try:
             header = read_header(file)
             assert header is not None
-            found = len(list(LogReader(file, header)))
+            found = len(list(LogDecoder(file, header)))
         except Corruption as error:
             assert error.path == PATH
         else:
@@ -678,7 +678,7 @@ def test_every_flipped_byte_of_a_marked_log_is_noticed() -> None:
         with pytest.raises(Corruption):
             header = read_header(file)
             assert header is not None
-            list(LogReader(file, header, promised=end))
+            list(LogDecoder(file, header, promised=end))
 
 
 def test_a_log_whose_header_was_torn_was_never_finished() -> None:
@@ -726,9 +726,9 @@ def test_of_two_syncs_at_once_neither_hides_the_others_error() -> None:
 def test_which_log_a_log_leads_up_to_is_seen_from_its_end() -> None:
     env, end, _ = marked_log()
     file = env.open(PATH)
-    reader = LogReader(file, HEADER)
-    list(reader)
-    good = LogHeader(STORE_ID, 8, end, 16, 9, 5, 2000, reader.chain)
+    decoder = LogDecoder(file, HEADER)
+    list(decoder)
+    good = LogHeader(STORE_ID, 8, end, 16, 9, 5, 2000, decoder.chain)
     assert ends_before(file, HEADER, good)
     for wrong in (
         good._replace(previous_end=end - 1),
@@ -736,7 +736,7 @@ def test_which_log_a_log_leads_up_to_is_seen_from_its_end() -> None:
         good._replace(previous_end=0),
         good._replace(base_sequence=15),
         good._replace(store_id=bytes(16)),
-        good._replace(chain=reader.chain ^ 1),
+        good._replace(chain=decoder.chain ^ 1),
     ):
         assert not ends_before(file, HEADER, wrong)
 
@@ -747,12 +747,12 @@ def test_the_golden_log_is_readable_for_ever() -> None:
     file = _Bytes(GOLDEN.read_bytes())
     header = read_header(file)
     assert header == HEADER
-    reader = LogReader(file, header)
-    batches = list(reader)
+    decoder = LogDecoder(file, header)
+    batches = list(decoder)
     assert [b.sequence for b in batches] == [11, 12, 13, 14, 15, 16]
     assert batches[0].changes == [put(0, b"key-11", b"v" * 10)]
     assert [b.epoch for b in batches] == [4, 6, 6, 6, 5, 5]
-    assert (reader.epoch, reader.batch_epoch, reader.time_ms) == (9, 5, 2000)
+    assert (decoder.epoch, decoder.batch_epoch, decoder.time_ms) == (9, 5, 2000)
 
 
 def test_the_document_s_example_is_what_is_written() -> None:
@@ -777,8 +777,8 @@ def test_a_reader_stops_at_its_limit() -> None:
     limit = frame_starts(env)[2]
     file = env.open(PATH)
 
-    batches = list(LogReader(file, HEADER, 0, limit))
-    within = list(LogReader(file, HEADER, 0, limit - 1))
+    batches = list(LogDecoder(file, HEADER, 0, limit))
+    within = list(LogDecoder(file, HEADER, 0, limit - 1))
 
     assert [b.sequence for b in batches] == [11, 12]
     assert [b.sequence for b in within] == [11]
@@ -793,7 +793,7 @@ def test_a_frame_of_another_kind_of_file_is_not_read() -> None:
         frames = FrameWriter(file, kind, HEADER, FILE_HEADER_SIZE, CHAIN)
         frames.write_frame(batch_of(11), KIND_BATCHES, 1, 11, 4, 0)
 
-        own, other = list(LogReader(file, HEADER)), FrameReader(file, kind, HEADER)
+        own, other = list(LogDecoder(file, HEADER)), FrameDecoder(file, kind, HEADER)
 
         assert len(own) == (kind is LOG)
         assert len(list(other.frames())) == 1
@@ -808,9 +808,9 @@ def test_a_header_of_another_kind_of_file_is_damage() -> None:
 
 def test_a_kind_of_frame_that_the_file_cannot_have_is_no_frame() -> None:
     env = make_log([1])
-    reader = FrameReader(env.open(PATH), LOG._replace(frames=(2,)), HEADER)
-    assert list(reader.frames()) == []
-    assert reader.tail > 0
+    decoder = FrameDecoder(env.open(PATH), LOG._replace(frames=(2,)), HEADER)
+    assert list(decoder.frames()) == []
+    assert decoder.tail > 0
 
 
 def test_a_frame_that_is_written_in_pieces_has_the_same_bytes() -> None:

@@ -18,9 +18,9 @@ from marram.foundation.coding.batch import Batch, delete_range, put, put_of
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import uninterrupted
 from marram.storage.engines.memory.engine import MemoryEngine
+from marram.storage.log.decoder import FrameDecoder, LogDecoder
 from marram.storage.log.figures import Figures
 from marram.storage.log.format import LOG
-from marram.storage.log.reader import FrameReader, LogReader
 from marram.storage.log.tail import Frame, LogScan
 from marram.storage.store.commit.group import SHARED_BYTES
 from marram.storage.store.commit.wait_queue import Waiter, WaitQueue
@@ -55,7 +55,7 @@ def frames(env: MemoryEnv, writer: Writer) -> list[Frame]:
 
 def logged_keys(env: MemoryEnv) -> list[bytes]:
     """The keys of all batches that a recovery would find, in order."""
-    return [change[2] for batch in LogReader(env.open(PATH), HEADER) for change in batch.changes]
+    return [change[2] for batch in LogDecoder(env.open(PATH), HEADER) for change in batch.changes]
 
 
 def test_positions_are_consecutive() -> None:
@@ -344,7 +344,7 @@ def test_a_unit_is_applied_as_it_is_written_and_logged_as_one_batch() -> None:
     assert write(writer, b"after") == 3
     writer.group_commit.wait(3)
 
-    found = list(LogReader(env.open(PATH), HEADER))
+    found = list(LogDecoder(env.open(PATH), HEADER))
     assert [batch.sequence for batch in found] == [1, 2, 3]
     assert found[1].changes == [put(0, b"a", b"v"), put(0, b"b", b"2"), put(0, b"a", b"3")]
 
@@ -357,7 +357,9 @@ def test_a_unit_counts_in_the_size_of_its_frame() -> None:
     writer.write(put_of(None, 0, b"large", bytes(SHARED_BYTES)))
     writer.end_unit()
     writer.group_commit.wait(write(writer, b"after"))
-    counts = [header.batch_count for header, _ in FrameReader(env.open(PATH), LOG, HEADER).frames()]
+    counts = [
+        header.batch_count for header, _ in FrameDecoder(env.open(PATH), LOG, HEADER).frames()
+    ]
     assert counts == [1, 1], "no frame grows without end"
 
 

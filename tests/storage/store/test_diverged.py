@@ -9,7 +9,7 @@ import pytest
 from marram.errors import Corruption, StoreFull
 from marram.foundation.coding.batch import put_of
 from marram.foundation.env import layout
-from marram.storage.log.reader import LogReader, read_header
+from marram.storage.log.decoder import LogDecoder, read_header
 from marram.storage.store.replica.diverged import save_diverged
 from marram.storage.store.store import Store
 from marram.storage.tools.verify import verify_directory
@@ -30,8 +30,8 @@ def read_aside(env: MemoryEnv, path: str) -> list[tuple[int, int, bytes]]:
     file = env.open(path)
     header = read_header(file)
     assert header is not None
-    reader = LogReader(file, header, promised=file.size())
-    return [(b.sequence, b.epoch, b.changes[0][2]) for b in reader]
+    decoder = LogDecoder(file, header, promised=file.size())
+    return [(b.sequence, b.epoch, b.changes[0][2]) for b in decoder]
 
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
@@ -104,7 +104,7 @@ def test_all_rows_are_saved_if_the_log_lacks_batches_that_may_be_acknowledged(en
     path = save_diverged(store, 1, may_be_acked=True)
     assert path == layout.diverged_path(DIRECTORY, 1, 0, 3)
     with closing(env.crash_clone(0.0, 1).open(path)) as file:
-        saved = [each[2] for it in LogReader(file, read_header(file)) for each in it.changes]
+        saved = [each[2] for it in LogDecoder(file, read_header(file)) for each in it.changes]
     assert saved == [b"a", b"b", b"c"]
 
 

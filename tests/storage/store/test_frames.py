@@ -23,8 +23,8 @@ from marram.foundation.coding.batch import (
 )
 from marram.foundation.coding.batch import put as put_change
 from marram.foundation.coding.position import Position
+from marram.storage.log.decoder import LogDecoder, read_header
 from marram.storage.log.format import FILE_HEADER_SIZE
-from marram.storage.log.reader import LogReader, read_header
 from marram.storage.log.tail import Frame
 from marram.storage.store.store import Store
 from marram.storage.store.write.frames import batches_of as taken_apart
@@ -462,7 +462,7 @@ def test_the_log_of_a_replica_is_read_like_any_other() -> None:
     file = env.open(f"{DIRECTORY}/logfile.0")
     header = read_header(file)
     assert header is not None
-    assert [(b.sequence, b.epoch, b.time_ms) for b in LogReader(file, header)] == [
+    assert [(b.sequence, b.epoch, b.time_ms) for b in LogDecoder(file, header)] == [
         (1, 2, 7),
         (2, 2, 7),
     ]

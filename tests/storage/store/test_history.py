@@ -492,7 +492,7 @@ def test_recovery_keeps_what_leads_up_to_the_generation_and_drops_what_does_not(
 
 
 def read_base(env: MemoryEnv, number: int) -> int:
-    from marram.storage.log.reader import read_header
+    from marram.storage.log.decoder import read_header
 
     header = read_header(env.open(f"{DIRECTORY}/logfile.{number}"))
     assert header is not None

@@ -11,7 +11,7 @@ import pytest
 from marram.api.embedded.db import DB
 from marram.errors import InvalidArgument, LogGone, OutcomeUnknown, StoreFailed, StoreFull
 from marram.foundation.coding.batch import Batch, expire, patch, put_of, swap
-from marram.storage.log.reader import LogReader, read_header
+from marram.storage.log.decoder import LogDecoder, read_header
 from marram.storage.store.history import Mark
 from marram.storage.store.replica.rollback import truncate
 from marram.storage.store.store import Store
@@ -76,7 +76,7 @@ def test_a_store_rolls_back_to_any_position_since_its_checkpoint(
     file = env.open(path)
     header = read_header(file)
     assert header is not None
-    assert [batch.sequence for batch in LogReader(file, header)] == [*range(after + 1, LAST + 1)]
+    assert [batch.sequence for batch in LogDecoder(file, header)] == [*range(after + 1, LAST + 1)]
     file.close()
     assert {key: before.get(0, key) for key in old} == old, "who reads goes on"
     store.release(before)

@@ -123,14 +123,14 @@ def _list(directory: str, as_json: bool) -> None:
 
 def _batches(env: Env, path: str) -> Iterator[tuple[int, list[Change]]]:
     """Yield (sequence, changes) for each batch in a file. Raises Corruption, OSError."""
-    from marram.storage.log.reader import LogReader, read_header
+    from marram.storage.log.decoder import LogDecoder, read_header
     from marram.storage.store.earlier.upgrade import EarlierFiles
 
     with closing(EarlierFiles(env, os.path.dirname(path)).open(path)) as file:
         header = read_header(file)
         if header is None:
             raise NotAStore(f"{path} holds nothing")
-        for logged in LogReader(file, header):
+        for logged in LogDecoder(file, header):
             yield logged.sequence, logged.changes
 
 

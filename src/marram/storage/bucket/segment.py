@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from marram.errors import Corruption
 from marram.foundation.coding.checksum import crc32
+from marram.storage.log.decoder import mark_before
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME_HEADER_SIZE,
@@ -27,7 +28,6 @@ from marram.storage.log.format import (
     pack_header,
     unpack_header,
 )
-from marram.storage.log.reader import mark_before
 from marram.storage.log.tail import Frame, LogScan
 from marram.storage.log.writer import FrameWriter
 from marram.storage.store.history import Mark

@@ -57,7 +57,7 @@ from marram.storage.bucket.segment import TOKEN_BYTES, End, Packer
 from marram.storage.bucket.upkeep import RENEW_MS, Upkeep
 from marram.storage.engines.choice import LSM
 from marram.storage.engines.contract import Progress
-from marram.storage.log.reader import end_of
+from marram.storage.log.decoder import end_of
 from marram.storage.log.tail import Frame
 from marram.storage.store.history import FIRST_EPOCH, Mark
 from marram.storage.store.store import Store

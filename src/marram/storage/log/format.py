@@ -17,7 +17,7 @@ Rule batches-keep-their-time: a point-in-time restore relies on the frames' time
 follower's backup. When frames are merged, the result gets the timestamp of the last frame. So
 frames are merged only if their timestamps differ in no more than the lowest SPAN_BITS bits.
 
-Not here: files (writer.py, reader.py), and what a batch means (coding/batch.py).
+Not here: files (writer.py, decoder.py), and what a batch means (coding/batch.py).
 Threading: pure functions.
 """
 

@@ -1,11 +1,11 @@
 # C types of tail.py. Offsets and sizes of files are below 2**63.
 cimport cython
-from marram.storage.log.reader cimport FrameReader
+from marram.storage.log.decoder cimport FrameDecoder
 
 cdef Py_ssize_t _FRAME_SIZE
 
 
-cdef class LogScan(FrameReader):
+cdef class LogScan(FrameDecoder):
     cdef readonly long long sequence
     cdef readonly unsigned long long epoch
 

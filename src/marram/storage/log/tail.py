@@ -1,6 +1,6 @@
 """Reading a log while it is being written, up to an offset that is known to be complete.
 
-LogScan is a FrameReader for replicas and the change feed. Everything below its limit was written
+LogScan is a FrameDecoder for replicas and the change feed. Everything below its limit was written
 completely, so there is no torn tail to consider: any bad frame is Corruption.
 
 * A frame is returned only if both checksums match and it continues the sequence.
@@ -18,8 +18,8 @@ from typing import NamedTuple
 from marram.errors import Corruption
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.knobs import knob
+from marram.storage.log.decoder import FrameDecoder, FrameSource, end_of
 from marram.storage.log.format import FRAME_HEADER_SIZE, LOG, LogHeader
-from marram.storage.log.reader import FrameReader, FrameSource, end_of
 
 _READ_MAX = knob("log.tail.read_max", 1024 * 1024)
 _NO_END = 2**62
@@ -55,7 +55,7 @@ class LogOffset(NamedTuple):
     chain: int
 
 
-class LogScan(FrameReader):
+class LogScan(FrameDecoder):
     """Reads the frames of one log on demand, starting between any two of them.
 
     end: where the next frame starts. sequence, epoch, chain: the number

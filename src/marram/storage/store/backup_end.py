@@ -33,6 +33,7 @@ from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import SyncedEnd, read_close_note
+from marram.storage.log.decoder import FrameDecoder, mark_before
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME_HEADER_SIZE,
@@ -40,7 +41,6 @@ from marram.storage.log.format import (
     FrameHeader,
     LogHeader,
 )
-from marram.storage.log.reader import FrameReader, mark_before
 from marram.storage.store.clock import read_ahead
 from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.recovery import Recovered, generation_headers
@@ -199,8 +199,8 @@ def reach_of(
         # directory may be an ordinary store, where that mark is the true end.
         closed_at = note if is_scheduled(directory) else None
         try:
-            for header, reader, frame, _ in frames_of(env, directory, headers):
-                point = _after(frame, header, reader.end)
+            for header, decoder, frame, _ in frames_of(env, directory, headers):
+                point = _after(frame, header, decoder.end)
                 if not was_opened or _is_of_original(point, last, record, closed_at):
                     end = point
                 last = point
@@ -261,22 +261,22 @@ def end_of_log(env: Env, directory: str, header: LogHeader) -> Point:
     """Return the end of a log that is not being written. Raises Corruption, OSError."""
     if (end := _final_mark(env, directory, header)) is None:
         end = _start_of(header)
-        for _, reader, frame, _ in frames_of(env, directory, [header]):
-            end = _after(frame, header, reader.end)
+        for _, decoder, frame, _ in frames_of(env, directory, [header]):
+            end = _after(frame, header, decoder.end)
     return end
 
 
 def frames_of(
     env: Env, directory: str, headers: list[LogHeader], end: Point | None = None
-) -> Iterator[tuple[LogHeader, FrameReader, FrameHeader, bytes]]:
+) -> Iterator[tuple[LogHeader, FrameDecoder, FrameHeader, bytes]]:
     """Yield the frames of these logs, up to `end`, with their payloads. Raises Corruption."""
     headers = [each for each in headers if end is None or each.number <= end.log_number]
     limits = [*(each.previous_end for each in headers[1:]), None if end is None else end.offset]
     for header, limit in zip(headers, limits, strict=True):
         with closing(env.open(layout.log_path(directory, header.number))) as file:
-            reader = FrameReader(file, LOG, header, limit or 0, limit)
-            for frame, payload in reader.frames():
-                yield header, reader, frame, payload
+            decoder = FrameDecoder(file, LOG, header, limit or 0, limit)
+            for frame, payload in decoder.frames():
+                yield header, decoder, frame, payload
 
 
 def _start_of(header: LogHeader) -> Point:

@@ -49,8 +49,8 @@ from marram.foundation.env.brief_lock import BriefLock
 from marram.foundation.env.watch_files import watch_positions
 from marram.foundation.knobs import knob
 from marram.foundation.options import Options
+from marram.storage.log.decoder import FrameSource
 from marram.storage.log.format import LogHeader
-from marram.storage.log.reader import FrameSource
 from marram.storage.log.tail import Frame, LogOffset, LogScan, chain_within, rest_of
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.commit.group import Point

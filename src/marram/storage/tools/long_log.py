@@ -23,7 +23,7 @@ from marram.foundation.knobs import knob
 from marram.foundation.options import Options
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import EngineContext, Origin
-from marram.storage.log.reader import LogReader
+from marram.storage.log.decoder import LogDecoder
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.compression import with_compression
 from marram.storage.store.recovery import generation_headers, header_at
@@ -46,7 +46,7 @@ def flush_long_log(env: Env, directory: str, generation: int) -> int:
     )
     engine, origin = engines.load(env, directory, generation, store_id, options)
 
-    def flush(log: LogReader, batches: list[Batch], sequence: int) -> None:
+    def flush(log: LogDecoder, batches: list[Batch], sequence: int) -> None:
         nonlocal generation, origin
         # Skip the batches that the checkpoint already contains.
         if sequence < origin.sequence:
@@ -67,7 +67,7 @@ def flush_long_log(env: Env, directory: str, generation: int) -> int:
         engine.resume()
         for header, path, limit in zip(headers, paths, limits, strict=True):
             with closing(env.open(path)) as file:
-                log = LogReader(file, header, limit or 0, limit)
+                log = LogDecoder(file, header, limit or 0, limit)
                 log.replay(partial(flush, log), origin.sequence, STEP_BYTES)
             env.remove(path)
     LogWriter.create(env, directory, header_at(origin, generation, log.epoch), 0, spare=0).close()

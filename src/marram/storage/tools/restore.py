@@ -33,8 +33,8 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.lock import DirectoryLock, SyncedEnd
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Progress
+from marram.storage.log.decoder import end_of
 from marram.storage.log.format import FILE_HEADER_SIZE, FrameHeader, LogHeader
-from marram.storage.log.reader import end_of
 from marram.storage.log.tail import Frame
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.backup_end import (
@@ -375,7 +375,7 @@ def _find_cut(
         raise refusal("ends", end.sequence, end.time_ms, f". {NEWEST_STATE}")
     cut = _at_end(logs)
     seen = {*epochs, *(each.epoch for each in logs.headers if each.base_sequence == to.sequence)}
-    for header, reader, frame, payload in frames_of(env, directory, logs.headers, end):
+    for header, decoder, frame, payload in frames_of(env, directory, logs.headers, end):
         last = frame.first_sequence + frame.batch_count - 1
         if frame.first_sequence == to.sequence + 1:
             seen.add(frame.epoch)
@@ -386,7 +386,7 @@ def _find_cut(
         if frame.time_ms > time_ms if time_ms else last > to.sequence:
             if sequence < base:  # the checkpoint already has later batches
                 raise refusal("begins", base, last_ms)
-            cut = _Cut(header, reader.end, epoch, reader.chain, None, cut.reached)
+            cut = _Cut(header, decoder.end, epoch, decoder.chain, None, cut.reached)
             if not time_ms and frame.first_sequence <= to.sequence:
                 cut = cut._replace(rest=_part_of(frame, payload, to.sequence))
                 sequence, epoch, last_ms = to.sequence, frame.epoch, frame.time_ms

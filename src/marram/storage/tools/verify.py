@@ -25,8 +25,8 @@ from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress
 from marram.storage.engines.memory.checkpoint import origin_of
 from marram.storage.engines.sstable.reader import Table
+from marram.storage.log.decoder import LogDecoder, read_header
 from marram.storage.log.format import LogHeader
-from marram.storage.log.reader import LogReader, read_header
 from marram.storage.store.clock import read_ahead
 from marram.storage.store.compression import read_compression
 from marram.storage.store.earlier.upgrade import readable
@@ -306,32 +306,32 @@ class _Verifier:
         promised = limit if limit and (following is not None or file.size() < limit) else 0
         # `_origin` becomes None once the checkpoint's position has been checked against a log.
         origin = self._origin if is_live else None
-        reader = LogReader(
+        decoder = LogDecoder(
             file,
             header,
             promised,
             limit,
             chain_at=-1 if origin is None else origin.sequence,
         )
-        for _ in reader:
+        for _ in decoder:
             self.report.batches += 1
-        if origin is not None and (following is None or reader.last_sequence >= origin.sequence):
+        if origin is not None and (following is None or decoder.last_sequence >= origin.sequence):
             self._origin = None
-            check_origin(reader, origin, file.path)
-        check_end(self._env, self._directory, SyncedEnd(header.number, reader.end), self._note)
+            check_origin(decoder, origin, file.path)
+        check_end(self._env, self._directory, SyncedEnd(header.number, decoder.end), self._note)
         if following is None:
-            self.report.torn_tail_bytes = reader.tail
+            self.report.torn_tail_bytes = decoder.tail
         elif is_live and following.store_id != header.store_id:
-            raise Corruption("the next log belongs to another store", file.path, reader.end)
-        elif following.base_sequence != reader.last_sequence:
+            raise Corruption("the next log belongs to another store", file.path, decoder.end)
+        elif following.base_sequence != decoder.last_sequence:
             raise Corruption(
-                f"the log ends at batch {reader.last_sequence}, the next one begins after "
+                f"the log ends at batch {decoder.last_sequence}, the next one begins after "
                 f"{following.base_sequence}",
                 file.path,
-                reader.end,
+                decoder.end,
             )
-        elif (following.batch_epoch, following.chain) != (reader.batch_epoch, reader.chain):
-            raise Corruption("the next log has another history", file.path, reader.end)
+        elif (following.batch_epoch, following.chain) != (decoder.batch_epoch, decoder.chain):
+            raise Corruption("the next log has another history", file.path, decoder.end)
 
     def _header(self, number: int) -> LogHeader | None:
         path = layout.log_path(self._directory, number)
@@ -375,5 +375,5 @@ def _read_diverged(file: File) -> None:
     header = read_header(file)
     if header is None:
         raise Corruption("the log's header is missing", file.path, 0)
-    for _ in LogReader(file, header):
+    for _ in LogDecoder(file, header):
         pass

@@ -11,7 +11,7 @@ They differ from the current ones (docs/formats/) in these points:
 * A frame's checksum covers its own payload, and not all payloads up to there.
 
 Damage raises Corruption with the offset in the old file. What follows the last whole frame is a
-torn tail or damage, by the rules of log/reader.py; a torn tail is passed on unchanged, so that
+torn tail or damage, by the rules of log/decoder.py; a torn tail is passed on unchanged, so that
 recovery finds and reports it. Memory is bounded by the largest frame or record.
 
 Not here: which files are read through this module (upgrade.py).

@@ -23,8 +23,8 @@ from marram.errors import Corruption, InvalidArgument, LogGone, StoreFull
 from marram.foundation.env import layout
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import TRANSIENT_ERRORS
+from marram.storage.log.decoder import end_of
 from marram.storage.log.format import LogHeader
-from marram.storage.log.reader import end_of
 from marram.storage.log.tail import Frame
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.recovery import continue_log, log_headers, replay_logs

@@ -39,6 +39,7 @@ from marram.storage.engines.contract import TRANSIENT_ERRORS, EngineContext, Ori
 from marram.storage.engines.lsm.versions.edit import decode_edit, encode_edit
 from marram.storage.engines.lsm.versions.version import Counts, Version, VersionEdit
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, U64_LIMIT
+from marram.storage.log.decoder import FrameDecoder, read_header
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME_HEADER_SIZE,
@@ -50,7 +51,6 @@ from marram.storage.log.format import (
     LogHeader,
     pack_header,
 )
-from marram.storage.log.reader import FrameReader, read_header
 from marram.storage.log.writer import FrameWriter
 
 _logger = logging.getLogger("marram.recovery")
@@ -121,13 +121,13 @@ def load(env: Env, directory: str, number: int, store_id: bytes) -> LoadedManife
             )
         if header.store_id != store_id:
             raise Corruption("the file belongs to another store", path, 0)
-        reader = FrameReader(file, MANIFEST, header)
+        decoder = FrameDecoder(file, MANIFEST, header)
         try:
-            return _Replay(header).run(reader)
+            return _Replay(header).run(decoder)
         except UnsupportedFormat as error:
             raise UnsupportedFormat(f"{path}: {error}") from None
         except ValueError as error:
-            raise Corruption(str(error), path, reader.end) from None
+            raise Corruption(str(error), path, decoder.end) from None
     finally:
         file.close()
 
@@ -327,13 +327,13 @@ class _Replay:
         self._records = 0
         self._vouched = False
 
-    def run(self, reader: FrameReader) -> LoadedManifest:
+    def run(self, decoder: FrameDecoder) -> LoadedManifest:
         """Apply all frames.
 
-        Raises Corruption, UnsupportedFormat; ValueError for an invalid frame at `reader.end`.
+        Raises Corruption, UnsupportedFormat; ValueError for an invalid frame at `decoder.end`.
         """
-        for frame, payload in reader.frames():
-            self._check_frame(frame, reader.end)
+        for frame, payload in decoder.frames():
+            self._check_frame(frame, decoder.end)
             if frame.kind == KIND_MARK:
                 self._vouched = True
             else:
@@ -346,11 +346,11 @@ class _Replay:
             self._version,
             self._next_table,
             self._counts,
-            reader.end,
-            reader.tail,
+            decoder.end,
+            decoder.tail,
             self._records,
             self._vouched,
-            reader.chain,
+            decoder.chain,
         )
 
     def _check_frame(self, frame: FrameHeader, offset: int) -> None:

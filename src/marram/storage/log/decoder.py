@@ -1,7 +1,7 @@
 """Reads a log's intact frames in order, and decides whether a bad frame is a torn tail or damage.
 
-FrameReader checks frames. It is the only reader of them: the manifest and tail.py use it too.
-LogReader adds splitting the frames into batches.
+FrameDecoder checks all frames: the manifest and tail.py use it too.
+LogDecoder adds splitting the frames into batches.
 
 Reading stops at the first frame that is not intact. That is either a *torn tail*, left by a crash
 during a write and safe to cut off, or damage to data that was synced. The difference is decided by
@@ -62,9 +62,9 @@ if not cython.compiled:
     from marram.foundation.coding.checksum import crc32_run
     from marram.foundation.coding.raw import first_of, u32s, u64s
 
-_READ_SIZE = knob("log.reader.read_size", 1024 * 1024)
+_READ_SIZE = knob("log.decoder.read_size", 1024 * 1024)
 
-# These aliases of the format's constants have C types (reader.pxd).
+# These aliases of the format's constants have C types (decoder.pxd).
 _HEADER_SIZE = FRAME_HEADER_SIZE
 _CHECKED = FRAME_CHECKED
 _MAGIC = int.from_bytes(FRAME_MAGIC, "little")
@@ -82,7 +82,7 @@ class Logged(NamedTuple):
 
 
 class FrameSource(Protocol):
-    """The methods of env.api.File that a FrameReader uses."""
+    """The methods of env.api.File that a FrameDecoder uses."""
 
     @property
     def path(self) -> str:
@@ -120,7 +120,7 @@ def read_header(file: FrameSource, kind: FileKind = LOG) -> LogHeader | None:
     return header
 
 
-class FrameReader:
+class FrameDecoder:
     """Reads the frames of a file. Afterwards `end`, `tail` and `chain` describe how the file ends.
 
     promised: the offset up to which the file was synced, according to a record outside it.
@@ -345,8 +345,8 @@ class FrameReader:
         return at
 
 
-class LogReader(FrameReader):
-    """Reads a log's batches: iterate over it, or call replay(). See FrameReader.
+class LogDecoder(FrameDecoder):
+    """Reads a log's batches: iterate over it, or call replay(). See FrameDecoder.
 
     chain_at: a sequence number. The history checksum after that batch is left in `noted_chain`,
     which stays None if the log does not have it.
@@ -488,12 +488,12 @@ def ends_before(file: FrameSource, header: LogHeader, following: LogHeader) -> b
     if mark is not None:
         sequence, chain = mark.first_sequence, mark.payload_checksum
     else:
-        reader, sequence = FrameReader(file, LOG, header, limit=end), header.base_sequence + 1
-        for frame, _ in reader.frames():
+        decoder, sequence = FrameDecoder(file, LOG, header, limit=end), header.base_sequence + 1
+        for frame, _ in decoder.frames():
             sequence = frame.first_sequence + frame.batch_count
-        if reader.end != end:
+        if decoder.end != end:
             return False
-        chain = reader.chain
+        chain = decoder.chain
     return (header.store_id, sequence, chain) == (
         following.store_id,
         following.base_sequence + 1,

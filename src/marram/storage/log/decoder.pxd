@@ -1,4 +1,4 @@
-# C types of reader.py. Offsets and sizes of files are below 2**63; the numbers in a frame
+# C types of decoder.py. Offsets and sizes of files are below 2**63; the numbers in a frame
 # header need not be.
 cimport cython
 from marram.foundation.coding.batch cimport Gatherer, batch_end, by_column, decode
@@ -13,7 +13,7 @@ cdef unsigned int _CRC32
 cdef unsigned int _MARK
 cdef Py_ssize_t _CHECKED
 
-cdef class FrameReader:
+cdef class FrameDecoder:
     cdef public object file
     cdef object _kind
     cdef unsigned int _kinds
@@ -50,7 +50,7 @@ cdef class FrameReader:
     @cython.locals(at=Py_ssize_t)
     cdef Py_ssize_t _load(self, Py_ssize_t offset, Py_ssize_t size, Py_ssize_t ahead) except -1
 
-cdef class LogReader(FrameReader):
+cdef class LogDecoder(FrameDecoder):
     cdef public long long last_sequence
     cdef public unsigned long long epoch
     cdef public unsigned long long time_ms
