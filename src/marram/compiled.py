@@ -170,7 +170,7 @@ MODULES: Final = (
     "marram.storage.engines.sstable.format",
     "marram.storage.engines.sstable.frozen",
     "marram.storage.engines.sstable.packing",
-    "marram.storage.engines.sstable.reader",
+    "marram.storage.engines.sstable.table",
     "marram.storage.log.decoder",
     "marram.storage.log.figures",
     "marram.storage.log.tail",

@@ -44,7 +44,7 @@ SPECIAL = {
     # Memory is probed once in so many bytes of log, by a write that leaves the fast path.
     "engines.engine.large_bytes": (3000, 20_000),
     # The footer has to be in the first read.
-    "sstable.reader.tail_bytes": (256, 1000),
+    "sstable.table.tail_bytes": (256, 1000),
 }
 """The values of the knobs for which those of any size, or of any count, do not do."""
 

@@ -24,7 +24,7 @@ from marram.storage.engines.memory import checkpoint
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.sstable.block import Row
 from marram.storage.engines.sstable.format import MAGIC, has_header
-from marram.storage.engines.sstable.reader import Table
+from marram.storage.engines.sstable.table import Table
 from marram.storage.log.format import FILE_HEADER_SIZE, MANIFEST, unpack_header
 
 MEMORY = MemoryEngine.name

@@ -29,7 +29,7 @@ from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress
-from marram.storage.engines.sstable.reader import Table
+from marram.storage.engines.sstable.table import Table
 from marram.storage.log.writer import GROW_MAX
 from marram.storage.store.backup_end import reach_of, write_record
 from marram.storage.store.clock import write_ahead

@@ -24,7 +24,7 @@ from marram.foundation.env.wrappers import FileWrapper
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress
 from marram.storage.engines.memory.checkpoint import origin_of
-from marram.storage.engines.sstable.reader import Table
+from marram.storage.engines.sstable.table import Table
 from marram.storage.log.decoder import LogDecoder, read_header
 from marram.storage.log.format import LogHeader
 from marram.storage.store.clock import read_ahead

@@ -34,7 +34,7 @@ from marram.storage.engines.lsm.versions.manifest import Record
 from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
 from marram.storage.engines.lsm.versions.version import Version, VersionEdit
 from marram.storage.engines.sstable.format import HEADER_SIZE
-from marram.storage.engines.sstable.reader import Table
+from marram.storage.engines.sstable.table import Table
 from marram.storage.tools.convert import convert
 from marram.storage.tools.restore import restore
 from marram.storage.tools.verify import verify_directory

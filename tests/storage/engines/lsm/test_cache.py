@@ -19,7 +19,7 @@ from marram.foundation.coding.entry import Entry
 from marram.storage.engines.lsm.read.cache import BlockCache, RowCache, TableCache
 from marram.storage.engines.sstable.block import DataBlock, Row, VersionRow, encode_rows, stored_key
 from marram.storage.engines.sstable.format import FileId
-from marram.storage.engines.sstable.reader import Blocks, Table, block_id, table_of
+from marram.storage.engines.sstable.table import Blocks, Table, block_id, table_of
 from tests.depth import deep
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.sstable.tables import STORE_ID, make_table

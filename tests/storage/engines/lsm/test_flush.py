@@ -23,7 +23,7 @@ from marram.storage.engines.lsm.write.flush import flush
 from marram.storage.engines.lsm.write.loading import write_store
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow
 from marram.storage.engines.sstable.ranges import RangeDeletion
-from marram.storage.engines.sstable.reader import Table
+from marram.storage.engines.sstable.table import Table
 from marram.storage.store.creation import start_first_log
 from tests.simulated.disk import MemoryEnv
 

@@ -28,7 +28,7 @@ from marram.storage.engines.lsm.files.table_meta import check_table, finish_tabl
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
-from marram.storage.engines.sstable.reader import Table
+from marram.storage.engines.sstable.table import Table
 from marram.storage.engines.sstable.writer import TableOptions, TableWriter
 from tests.depth import deep
 from tests.simulated.compaction import may_be_below

@@ -24,7 +24,7 @@ from marram.storage.engines.sstable.format import (
     seal_block,
 )
 from marram.storage.engines.sstable.ranges import RangeDeletion
-from marram.storage.engines.sstable.reader import Table
+from marram.storage.engines.sstable.table import Table
 from marram.storage.engines.sstable.writer import Row, TableInfo, TableOptions, TableWriter
 from tests.simulated.disk import MemoryEnv
 

@@ -43,7 +43,7 @@ from marram.storage.engines.sstable.format import (
     unseal_block,
 )
 from marram.storage.engines.sstable.ranges import RangeDeletion, decode_ranges, encode_ranges
-from marram.storage.engines.sstable.reader import Table
+from marram.storage.engines.sstable.table import Table
 from marram.storage.engines.sstable.writer import Row
 from tests.depth import SEED, deep
 from tests.simulated.disk import MemoryEnv

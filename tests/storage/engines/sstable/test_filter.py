@@ -22,7 +22,7 @@ from marram.storage.engines.sstable.filter import (
     probe_of,
 )
 from marram.storage.engines.sstable.format import FILTER
-from marram.storage.engines.sstable.reader import Table
+from marram.storage.engines.sstable.table import Table
 from marram.storage.engines.sstable.writer import TableOptions
 from tests.depth import deep
 from tests.simulated.disk import MemoryEnv

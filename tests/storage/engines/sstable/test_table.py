@@ -18,7 +18,7 @@ from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.filter import probe_of
 from marram.storage.engines.sstable.format import FileId
 from marram.storage.engines.sstable.ranges import RangeDeletion
-from marram.storage.engines.sstable.reader import READ_BYTES, Table
+from marram.storage.engines.sstable.table import READ_BYTES, Table
 from marram.storage.engines.sstable.writer import (
     TOMBSTONE,
     Row,

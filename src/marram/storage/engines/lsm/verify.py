@@ -15,7 +15,7 @@ from marram.storage.engines.lsm.files.blobs import BlobReferences
 from marram.storage.engines.lsm.files.table_meta import check_table
 from marram.storage.engines.lsm.versions import manifest
 from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
-from marram.storage.engines.sstable.reader import Table
+from marram.storage.engines.sstable.table import Table
 
 
 def listed(

@@ -28,7 +28,7 @@ from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.block import Row, stored_key
 from marram.storage.engines.sstable.frozen import FrozenRows
 from marram.storage.engines.sstable.output import TableOutput
-from marram.storage.engines.sstable.reader import Table
+from marram.storage.engines.sstable.table import Table
 from marram.storage.engines.sstable.writer import TableOptions
 
 Slice = tuple[int, RowColumns | FrozenRows]

@@ -6,7 +6,7 @@ filter.py   the Bloom filter, which rules out keys that a table does not have
 ranges.py   range deletions, which are stored beside the rows
 writer.py   writing a table from rows in order
 output.py   the file that a table is written to
-reader.py   reading a table, by key or in order
+table.py    reading a table, by key or in order
 
 The rest is a fast path for compiled code, which writes tables mostly without the GIL:
 

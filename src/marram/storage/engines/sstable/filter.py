@@ -23,7 +23,7 @@ length. Multiplying the key as an integer takes 168 ns for 16 bytes, and more fo
 attacker can choose keys that pass. Each costs a block read, as an existing key does, and changes no
 answer.
 
-Not here: when a table's filter is consulted (reader.py).
+Not here: when a table's filter is consulted (table.py).
 Threading: pure functions. A Filter is immutable; a FilterBuilder belongs to one thread.
 """
 

@@ -11,7 +11,7 @@ To *seal* a block is to wrap its payload, compressed or not, in a block header a
 
 Malformed bytes raise ValueError; the caller adds the path and the offset.
 
-Not here: the contents of blocks (block.py), and files (writer.py, reader.py).
+Not here: the contents of blocks (block.py), and files (writer.py, table.py).
 Threading: pure functions.
 """
 

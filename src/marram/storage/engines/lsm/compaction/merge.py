@@ -50,7 +50,7 @@ from marram.storage.engines.lsm.read.chain import Part
 from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
-from marram.storage.engines.sstable.reader import Table
+from marram.storage.engines.sstable.table import Table
 from marram.storage.engines.sstable.writer import TableOptions, TableWriter
 
 # numbers_needed() allows for outputs that are this many times as large as the inputs, because

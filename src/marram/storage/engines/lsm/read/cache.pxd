@@ -3,7 +3,7 @@
 cimport cython
 
 from marram.storage.engines.sstable.block cimport DataBlock, CacheEntry
-from marram.storage.engines.sstable.reader cimport BlockStore, Table, table_of
+from marram.storage.engines.sstable.table cimport BlockStore, Table, table_of
 
 cdef Py_ssize_t _ENTRY_BYTES
 cdef Py_ssize_t _ROW_BYTES

@@ -29,7 +29,7 @@ and most of it for uniform ones.
     512 MiB       uniform                 42.8  40.3
     512 MiB       40000 keys, uniform      4.3   1.4
 
-Not here: reading a table (sstable/reader.py), and which tables exist (tables.py).
+Not here: reading a table (sstable/table.py), and which tables exist (tables.py).
 Threading: any thread may call anything. If threads race, some hits and misses may go uncounted,
 since counting them exactly would need the lock.
 """
@@ -47,8 +47,8 @@ from marram.foundation.env.api import FileSource
 from marram.foundation.env.brief_lock import BriefLock
 from marram.foundation.env.layout import open_required
 from marram.storage.engines.sstable.block import CacheEntry, DataBlock
-from marram.storage.engines.sstable.reader import BlockStore, Table, table_of
-from marram.storage.engines.sstable.reader import block_id as block_id_of
+from marram.storage.engines.sstable.table import BlockStore, Table, table_of
+from marram.storage.engines.sstable.table import block_id as block_id_of
 
 # The overhead of a cached block or table: its id, and its slots in the dict and in the ring.
 _ENTRY_BYTES = 150
@@ -74,7 +74,7 @@ class CacheStats(NamedTuple):
 
 
 class BlockCache(BlockStore):
-    """Decoded blocks of all tables, by their id (reader.block_id)."""
+    """Decoded blocks of all tables, by their id (table.block_id)."""
 
     __slots__ = (
         "_blocks",

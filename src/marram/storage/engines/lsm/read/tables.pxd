@@ -7,7 +7,7 @@ from marram.storage.engines.lsm.ranges.key_ranges cimport KeyRanges
 from marram.storage.engines.lsm.versions.version cimport Level, Version
 from marram.storage.engines.sstable.block cimport stored_key
 from marram.storage.engines.sstable.filter cimport probe_of
-from marram.storage.engines.sstable.reader cimport Blocks, Table
+from marram.storage.engines.sstable.table cimport Blocks, Table
 
 cdef class Tables:
     cdef object _env, _directory, _lock, _metas, _obsolete, _open_blobs, _removing, _versions, _written

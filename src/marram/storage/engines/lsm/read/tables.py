@@ -56,7 +56,7 @@ from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import Version, stop_after
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.filter import Probe, probe_of
-from marram.storage.engines.sstable.reader import Blocks, Table
+from marram.storage.engines.sstable.table import Blocks, Table
 
 # The row cache gets 1/_ROW_CACHE_SHARE of block_cache_bytes.
 _ROW_CACHE_SHARE = 2

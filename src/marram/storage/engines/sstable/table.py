@@ -59,14 +59,14 @@ if False:  # seen by the compiler only; see foundation/interpreted.py
 else:
     from marram.foundation import interpreted as cython
 
-READ_BYTES = knob("sstable.reader.read_bytes", 256 * 1024)
+READ_BYTES = knob("sstable.table.read_bytes", 256 * 1024)
 """How much a long scan reads at a time, bytes."""
 
 # A scan may end early, so its first read is small. Each further read is four times as large.
-_FIRST_READ_BYTES = knob("sstable.reader.first_read_bytes", 64 * 1024)
+_FIRST_READ_BYTES = knob("sstable.table.first_read_bytes", 64 * 1024)
 # Opening first reads this much from the end of the file. It covers the footer, the directory, the
 # properties, and a small index.
-_TAIL_BYTES = knob("sstable.reader.tail_bytes", 64 * 1024)
+_TAIL_BYTES = knob("sstable.table.tail_bytes", 64 * 1024)
 # A short scan caches its first blocks, this many, because it is likely to be repeated.
 _SHORT_BLOCKS = 16
 

@@ -1,4 +1,4 @@
-# The types of reader.py.
+# The types of table.py.
 
 cimport cython
 
