@@ -29,7 +29,7 @@ from marram.grpc import (  # noqa: E402
     WatchRequest,
 )
 from marram.server.listeners.grpc import http2  # noqa: E402
-from marram.server.listeners.grpc.wire import MessageReader, Status, has_more_fields  # noqa: E402
+from marram.server.listeners.grpc.wire import MessageDecoder, Status, has_more_fields  # noqa: E402
 from marram.server.listeners.operations import OPS_MAX  # noqa: E402
 from tests.depth import SEED  # noqa: E402
 from tests.e2e.cluster import ask  # noqa: E402
@@ -346,6 +346,6 @@ def test_a_call_without_room_has_decompressed_little(encoding: bytes, size_bytes
     """It stops at the first piece beyond a short message, and hundreds of calls may do so."""
     compress = gzip.compress if encoding == b"gzip" else zlib.compress
     for data in (bytes(size_bytes), random.Random(size_bytes).randbytes(size_bytes)):
-        pieces = list(MessageReader(2 * MIB, encoding).inflate(compress(data)))
+        pieces = list(MessageDecoder(2 * MIB, encoding).inflate(compress(data)))
         assert b"".join(pieces) == data
         assert max(map(len, pieces)) <= 32 << 10

@@ -16,7 +16,7 @@ pytest.importorskip("ngh2", reason="ngh2 is not installed: pip install marram[gr
 from marram.server.listeners.grpc.wire import (
     METADATA_BYTES,
     Failure,
-    MessageReader,
+    MessageDecoder,
     Status,
     read_request,
 )
@@ -30,14 +30,14 @@ COMPRESS = {b"gzip": gzip.compress, b"deflate": zlib.compress}
 
 def read_all(rng: random.Random, data: bytes, encoding: bytes) -> list[bytes]:
     """Feed `data` in random pieces, and return the complete messages."""
-    reader, found = MessageReader(MAX_BYTES, encoding), []
+    decoder, found = MessageDecoder(MAX_BYTES, encoding), []
     while data:
         size = rng.choice((0, 1, 4, 5, 6, 100, len(data)))
-        is_complete, before = reader.feed(data[:size]), len(found)
+        is_complete, before = decoder.feed(data[:size]), len(found)
         data = data[size:]
-        while (taken := reader.take()) is not None:
+        while (taken := decoder.take()) is not None:
             body, is_compressed = taken
-            found.append(b"".join(reader.inflate(body)) if is_compressed else body)
+            found.append(b"".join(decoder.inflate(body)) if is_compressed else body)
         assert is_complete == (len(found) > before)
     return found
 
@@ -75,7 +75,7 @@ def test_a_message_is_refused_one_byte_above_the_limit_before_it_is_held() -> No
 
 def test_unread_messages_do_not_pile_up() -> None:
     with pytest.raises(Failure, match="too many messages wait"):
-        MessageReader(MAX_BYTES, b"identity").feed(message(b"") * 20_000)
+        MessageDecoder(MAX_BYTES, b"identity").feed(message(b"") * 20_000)
 
 
 def test_a_timeout_has_six_units() -> None:

@@ -45,7 +45,7 @@ from marram.cluster.fields import (
     U32,
     U64,
     Field,
-    Reader,
+    FieldDecoder,
     one_of,
 )
 from marram.cluster.raft import election, member_messages
@@ -308,10 +308,10 @@ def _message(
         if max(numbers) > messages.NUMBER_MAX:
             raise ValueError(f"the number {max(numbers)} must be below 2**63")
         return layout.make(*numbers, b"".join((piece, *rest)) if rest else bytes(piece))
-    reader = Reader(head)
-    values = {name: field.read(reader) for name, field in layout.fields}
-    if reader.left:
-        raise ValueError(f"the message has {reader.left} bytes too many")
+    decoder = FieldDecoder(head)
+    values = {name: field.read(decoder) for name, field in layout.fields}
+    if decoder.left:
+        raise ValueError(f"the message has {decoder.left} bytes too many")
     return layout.make(**values)
 
 

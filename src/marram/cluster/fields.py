@@ -4,7 +4,7 @@ Numbers are little-endian. Reading is strict: it raises ValueError for any bytes
 not have produced, and for a number above NUMBER_MAX.
 
 Not here: which fields a message has, and the frame around it (encoding.py).
-Threading: frozen values. A Reader belongs to one call.
+Threading: frozen values. A FieldDecoder belongs to one call.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from marram.storage.store.history import Mark
 _NO_INDEX: Final = 255
 
 
-class Reader:
+class FieldDecoder:
     """The body of a message, read from its start. left: how many bytes are unread."""
 
     __slots__ = ("_body", "left")
@@ -52,13 +52,13 @@ class Field:
     """How one kind of field is written and read. size: in bytes; 0 if the size varies."""
 
     write: Callable[[Any], bytes]
-    read: Callable[[Reader], Any]
+    read: Callable[[FieldDecoder], Any]
     size: int = 0
 
 
 def _number(size: int, *, signed: bool = False) -> Field:
-    def read(reader: Reader) -> int:
-        number = int.from_bytes(reader.take(size), "little", signed=signed)
+    def read(decoder: FieldDecoder) -> int:
+        number = int.from_bytes(decoder.take(size), "little", signed=signed)
         if number > NUMBER_MAX:
             raise ValueError(f"the number {number} must be below 2**63")
         return number
@@ -79,26 +79,26 @@ ID, NONCE, PROOF = _fixed(ID_BYTES), _fixed(NONCE_BYTES), _fixed(PROOF_BYTES)
 def _sized(length: Field, limit: int = NUMBER_MAX) -> Field:
     """Return a field of length-prefixed bytes."""
 
-    def read(reader: Reader) -> bytes:
-        if (size := length.read(reader)) > limit:
+    def read(decoder: FieldDecoder) -> bytes:
+        if (size := length.read(decoder)) > limit:
             raise ValueError(f"a text must be at most {limit} bytes long, not {size}")
-        return reader.take(size)
+        return decoder.take(size)
 
     return Field(lambda data: length.write(len(data)) + data, read)
 
 
 SHORT_BYTES, LONG_BYTES = _sized(U16, TEXT_BYTES_MAX), _sized(U32)
-REST: Final = Field(bytes, lambda reader: reader.take(reader.left))
+REST: Final = Field(bytes, lambda decoder: decoder.take(decoder.left))
 """All bytes up to the body's end."""
 
 
 def one_of(enum: type[IntEnum]) -> Field:
     """A member of an enum, in one byte."""
-    return Field(U8.write, lambda reader: enum(U8.read(reader)), 1)
+    return Field(U8.write, lambda decoder: enum(U8.read(decoder)), 1)
 
 
-def _read_flag(reader: Reader) -> bool:
-    if (number := U8.read(reader)) > 1:
+def _read_flag(decoder: FieldDecoder) -> bool:
+    if (number := U8.read(decoder)) > 1:
         raise ValueError("a flag must be 0 or 1")
     return bool(number)
 
@@ -111,8 +111,8 @@ def _write_text(text: str) -> bytes:
     return SHORT_BYTES.write(printable.encode()[:TEXT_BYTES_MAX].decode("utf-8", "ignore").encode())
 
 
-def _read_text(reader: Reader) -> str:
-    text: str = SHORT_BYTES.read(reader).decode()
+def _read_text(decoder: FieldDecoder) -> str:
+    text: str = SHORT_BYTES.read(decoder).decode()
     if not text.isprintable():
         raise ValueError("a text must be printable")
     return text
@@ -129,14 +129,14 @@ TIP: Final = Field(
 )
 MARK: Final = Field(
     lambda mark: U64.write(mark.epoch) + U64.write(mark.sequence) + U32.write(mark.chain),
-    lambda reader: Mark(U64.read(reader), U64.read(reader), U32.read(reader)),
+    lambda decoder: Mark(U64.read(decoder), U64.read(decoder), U32.read(decoder)),
 )
 
 
-def _read_marks(reader: Reader) -> tuple[Mark, ...]:
-    marks = [MARK.read(reader)]
-    while reader.left and len(marks) < MARKS_MAX:
-        marks.append(MARK.read(reader))
+def _read_marks(decoder: FieldDecoder) -> tuple[Mark, ...]:
+    marks = [MARK.read(decoder)]
+    while decoder.left and len(marks) < MARKS_MAX:
+        marks.append(MARK.read(decoder))
     if any(one.sequence >= other.sequence for one, other in pairwise(marks)):
         raise ValueError("the marks must be in ascending order")
     return tuple(marks)
@@ -146,8 +146,8 @@ MARKS: Final = Field(lambda marks: b"".join(map(MARK.write, marks)), _read_marks
 """1 to MARKS_MAX ascending marks, up to the body's end."""
 
 
-def _read_index(reader: Reader) -> int | None:
-    index: int = U8.read(reader)
+def _read_index(decoder: FieldDecoder) -> int | None:
+    index: int = U8.read(decoder)
     if MARKS_MAX <= index != _NO_INDEX:
         raise ValueError(f"the index of a mark must be below {MARKS_MAX}, not {index}")
     return None if index == _NO_INDEX else index
@@ -157,8 +157,8 @@ INDEX: Final = Field(lambda index: U8.write(_NO_INDEX if index is None else inde
 """The index of one of MARKS, or None."""
 
 
-def _read_optional(reader: Reader) -> int | None:
-    is_there, number = FLAG.read(reader), U64.read(reader)
+def _read_optional(decoder: FieldDecoder) -> int | None:
+    is_there, number = FLAG.read(decoder), U64.read(decoder)
     if number and not is_there:
         raise ValueError("an optional number that is flagged as absent must be 0")
     return number if is_there else None
@@ -172,10 +172,10 @@ def _write_route(route: tuple[bytes, ...]) -> bytes:
     return U8.write(min(len(route), ROUTE_MAX)) + b"".join(route[:ROUTE_MAX])
 
 
-def _read_route(reader: Reader) -> tuple[bytes, ...]:
-    if (count := U8.read(reader)) > ROUTE_MAX:
+def _read_route(decoder: FieldDecoder) -> tuple[bytes, ...]:
+    if (count := U8.read(decoder)) > ROUTE_MAX:
         raise ValueError(f"a route must have at most {ROUTE_MAX} servers, not {count}")
-    return tuple(ID.read(reader) for _ in range(count))
+    return tuple(ID.read(decoder) for _ in range(count))
 
 
 ROUTE: Final = Field(_write_route, _read_route)

@@ -8,7 +8,7 @@ cdef object _INT_LIMIT, _NEGATIVE_INT_LIMIT
 @cython.locals(writer=_Writer)
 cpdef bytes pack(value, split, Py_ssize_t max_bytes)
 
-@cython.locals(reader=_Reader)
+@cython.locals(decoder=_Decoder)
 cpdef unpack(bytes data, join)
 
 @cython.final
@@ -32,7 +32,7 @@ cdef class _Writer:
     cdef int _check_room(self, Py_ssize_t size) except -1
 
 @cython.final
-cdef class _Reader:
+cdef class _Decoder:
     cdef bytes data
     cdef Py_ssize_t at
     cdef object join

@@ -62,10 +62,10 @@ def unpack(data: bytes, join: Join) -> Any:
 
     Raises TypeError if a set or the keys of a dict have an item that is not hashable.
     """
-    reader = _Reader(data, join)
-    value = reader.read(0)
-    if reader.at != len(data):
-        raise ValueError(f"the value ends at byte {reader.at} of {len(data)}")
+    decoder = _Decoder(data, join)
+    value = decoder.read(0)
+    if decoder.at != len(data):
+        raise ValueError(f"the value ends at byte {decoder.at} of {len(data)}")
     return value
 
 
@@ -173,7 +173,7 @@ class _Writer:
             raise PastLimit(f"it takes more than {self.max_bytes} bytes")
 
 
-class _Reader:
+class _Decoder:
     """Reads values from `data`, starting at offset `at`."""
 
     __slots__ = ("at", "data", "join")

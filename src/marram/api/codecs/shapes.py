@@ -313,24 +313,24 @@ def _union(parts: Sequence[Any], shapes: list[Shape]) -> Shape:
                 return index, work(value)
             except ValueError as error:
                 faults.append(str(error))
-        if works is readers and type(value) is dict and len(value) == 1:
+        if works is decoders and type(value) is dict and len(value) == 1:
             for index, tag in enumerate(tags):
                 if tag in value:
-                    return index, readers[index](value[tag])
+                    return index, decoders[index](value[tag])
         raise ValueError(", and ".join(faults))
 
-    writers, readers = [shape.write for shape in shapes], [shape.read for shape in shapes]
+    encoders, decoders = [shape.write for shape in shapes], [shape.read for shape in shapes]
     tags = [f"${getattr(part, '__name__', '')}" for part in parts]
 
     def write(value: Any) -> Any:
-        index, written = first(writers, value)
+        index, written = first(encoders, value)
         if isinstance(value, str) and type(value) in parts[index + 1 :]:
             # An earlier member, str, has accepted an enum's member. Use the enum's own shape.
             index = parts.index(type(value))
-            written = writers[index](value)
-        if not index or first(readers, written)[0] == index:
+            written = encoders[index](value)
+        if not index or first(decoders, written)[0] == index:
             return written
-        if type(written) is str and first(readers, tagged := {tags[index]: written})[0] == index:
+        if type(written) is str and first(decoders, tagged := {tags[index]: written})[0] == index:
             return tagged
         raise ValueError(
             f"{value!r:.60} would come back as another type: tell classes apart by a Literal "
@@ -339,7 +339,7 @@ def _union(parts: Sequence[Any], shapes: list[Shape]) -> Shape:
         )
 
     def read(value: Any) -> Any:
-        index, found = first(readers, value)
+        index, found = first(decoders, value)
         ignored = shapes[index].ignored
         if ignored is None or not (lost := ignored(value)):
             return found

@@ -165,7 +165,7 @@ class _AsyncReads(TypedBase[K, V], WithoutSubscripts):
         """
         scan = self._db._key_chunks if keys_only else self._db.scan_chunks
         chunks = async_chunks_between(self, scan, (prefix, start, stop), reverse, limit, after)
-        return Decoded(chunks, self._read_keys if keys_only else self._pair_reader())
+        return Decoded(chunks, self._read_keys if keys_only else self._pair_decoder())
 
     def keys(self) -> Decoded[K]:
         """`async for key in view.keys()`: the keys in order."""
@@ -178,7 +178,7 @@ class _AsyncReads(TypedBase[K, V], WithoutSubscripts):
     def values(self) -> Decoded[V]:
         """`async for value in view.values()`: the values in key order."""
         chunks = async_chunks_of(self, self._db.scan_chunks, (self._prefix, None, None))
-        read = self._pair_reader()
+        read = self._pair_decoder()
         return Decoded(chunks, lambda chunk: map(itemgetter(1), read(chunk)))
 
     def __aiter__(self) -> Decoded[K]:

@@ -141,7 +141,7 @@ class TypedPart(PartMethods[K, V]):
         """
         scan = self._db._key_chunks if keys_only else self._db.scan_chunks
         chunks = chunks_between(self, scan, (prefix, start, stop), reverse, limit, after)
-        read = self._read_keys if keys_only else self._pair_reader()
+        read = self._read_keys if keys_only else self._pair_decoder()
         return chain.from_iterable(map(read, chunks))
 
     def __getitem__(self, key: K) -> V:

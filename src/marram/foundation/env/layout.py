@@ -335,12 +335,12 @@ def copy_file(
     The new file is synced, but its directory is not.
     on_progress: called with the size in bytes of each piece copied.
     """
-    reader = env.open(source)
+    original = env.open(source)
     try:
         writer = env.open(target, write=True, create=True, exclusive=True)
         try:
-            at, end = 0, reader.size() if stop is None else stop
-            while piece := reader.read(min(_COPY_SIZE, end - at), at):
+            at, end = 0, original.size() if stop is None else stop
+            while piece := original.read(min(_COPY_SIZE, end - at), at):
                 writer.write(piece, at)
                 at += len(piece)
                 on_progress(len(piece))
@@ -348,7 +348,7 @@ def copy_file(
         finally:
             writer.close()
     finally:
-        reader.close()
+        original.close()
 
 
 def remove_folder(env: Env, path: str) -> None:

@@ -1,7 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
 # The compiled form of json_text.py, which documents it.
 #
-# The readers keep no end of their input: a bytes object is followed by a zero byte, which is valid
+# The parsers keep no end of their input: a bytes object is followed by a zero byte, which is valid
 # nowhere in JSON, and stops every loop. They raise ValueError for whatever they leave to json.
 
 import json

@@ -367,7 +367,7 @@ def _asking(context: Context, args: Args) -> Reply:
 # -- Sentinel --------------------------------------------------------------------------------------
 
 
-def _sentinels_reader(context: Context) -> tuple[GroupMember | None, list[GroupMember]]:
+def _leader_and_others(context: Context) -> tuple[GroupMember | None, list[GroupMember]]:
     """Return (the leader, the other nodes). Raises CommandError: not in a cluster."""
     if context.node.member is None:
         raise CommandError("ERR SENTINEL is not available: this server is not in a cluster")
@@ -423,12 +423,12 @@ def _state(name: bytes, member: GroupMember, kind: str, others: int) -> dict[byt
 
 
 def _masters(context: Context, args: Args) -> Reply:
-    leader, others = _sentinels_reader(context)
+    leader, others = _leader_and_others(context)
     return [] if leader is None else [_state(MASTER_NAME, leader, "master", len(others))]
 
 
 def _master(context: Context, args: Args) -> Reply:
-    leader, others = _sentinels_reader(context)
+    leader, others = _leader_and_others(context)
     if leader is None:
         raise CommandError("ERR No such master with that name")
     return _state(args[2], leader, "master", len(others))
@@ -439,7 +439,7 @@ def _slaves(context: Context, args: Args) -> Reply:
 
     Sentinel clients don't send READONLY to a replica, and without it only the leader answers.
     """
-    leader, others = _sentinels_reader(context)
+    leader, others = _leader_and_others(context)
     if leader is None:
         return []
     return [
@@ -454,18 +454,18 @@ def _slaves(context: Context, args: Args) -> Reply:
 
 
 def _sentinels(context: Context, args: Args) -> Reply:
-    leader, others = _sentinels_reader(context)
+    leader, others = _leader_and_others(context)
     members = others if leader is None else [leader, *others]
     return [_state(_id(m), m, "sentinel", 0) for m in members if not m.is_own]
 
 
 def _address(context: Context, args: Args) -> Reply:
-    leader, _ = _sentinels_reader(context)
+    leader, _ = _leader_and_others(context)
     return None if leader is None else [leader.host.encode(), b"%d" % leader.port]
 
 
 def _ckquorum(context: Context, args: Args) -> Reply:
-    leader, others = _sentinels_reader(context)
+    leader, others = _leader_and_others(context)
     if leader is None:
         raise CommandError("NOQUORUM the shard has no leader")
     return f"OK {len(others) + 1} usable nodes. A leader is elected".encode()

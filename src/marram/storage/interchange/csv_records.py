@@ -6,7 +6,7 @@ the first of the widest candidates. So a title above the header needs no special
 data may have that name too, so the file is refused if the text above the header looks like a part
 of the table.
 
-Where a row has two readings, the reader does not choose. A row with too few cells may be cut off,
+Where a row has two readings, the parser does not choose. A row with too few cells may be cut off,
 so it is skipped. A row that may be another header stops the reading. Dialect decides both.
 
 Not here: encodings (text_stream.py), and duplicates (records.py).

@@ -33,9 +33,9 @@ from marram.storage.interchange.rdb_reading import (
     KEY_METADATA,
     NO_EVICTION,
     VALKEY_VERSION,
+    Decoder,
     NewerForm,
     OtherType,
-    Reader,
     read_value,
     skip_key_metadata,
     skip_module,
@@ -116,8 +116,8 @@ class OtherKey(NamedTuple):
 Item = Row | Library | OtherKey
 
 
-class _FileReader(Reader):
-    """A Reader that refills its buffer from a stream, and keeps a running checksum."""
+class _FileDecoder(Decoder):
+    """A Decoder that refills its buffer from a stream, and keeps a running checksum."""
 
     def __init__(self, stream: BinaryIO) -> None:
         super().__init__(b"")
@@ -171,51 +171,51 @@ def read_file(stream: BinaryIO) -> Iterator[Item]:
     Raises InvalidArgument if it is not an RDB file; or, with the offset, if it is damaged or has an
     unknown encoding. The items yielded before that were well-formed.
     """
-    reader = _FileReader(stream)
-    head = reader.peek(_HEAD_BYTES)
+    decoder = _FileDecoder(stream)
+    head = decoder.peek(_HEAD_BYTES)
     # An append-only log begins with a command or a timestamp, and its manifest with "file ".
     if re.match(rb"\*[0-9]+\r\n|#TS:|file ", head):
         raise InvalidArgument(f"it is part of an append-only log, not an RDB file: {FROM_A_LOG}")
     match = _HEAD.fullmatch(head)
     if match is None:
         raise InvalidArgument("it is not an RDB file: it does not begin with REDIS and a version")
-    reader.take(_HEAD_BYTES)
-    reader.version = int(match[1])
+    decoder.take(_HEAD_BYTES)
+    decoder.version = int(match[1])
     try:
-        yield from _read(reader)
-        _check_rest(reader)
+        yield from _read(decoder)
+        _check_rest(decoder)
     except NewerForm as error:
         raise InvalidArgument(
             f"the file is from a newer server than this release knows, or damaged: at byte "
-            f"{reader.offset}, {error}. Import from the running server instead"
+            f"{decoder.offset}, {error}. Import from the running server instead"
         ) from error
     except InvalidArgument:
         raise
     except (ValueError, struct.error) as error:
-        raise InvalidArgument(f"the file is damaged at byte {reader.offset}: {error}") from error
+        raise InvalidArgument(f"the file is damaged at byte {decoder.offset}: {error}") from error
 
 
-def _read_template(reader: Reader) -> None:
-    template = reader.length()
-    reader.templates[template] = reader.strings()
+def _read_template(decoder: Decoder) -> None:
+    template = decoder.length()
+    decoder.templates[template] = decoder.strings()
 
 
-def _refuse_slot_import(reader: Reader) -> None:
+def _refuse_slot_import(decoder: Decoder) -> None:
     raise InvalidArgument(
         "the file was saved while slots were moving to that server, so it has keys that belong to "
         "another one: save it again after the move"
     )
 
 
-_Parts = dict[int, Callable[[Reader], object]]
+_Parts = dict[int, Callable[[Decoder], object]]
 """For the opcode of each part that has no keys: the function that consumes it."""
 
 _PARTS: Final[_Parts] = {
-    0xF4: lambda reader: [reader.length() for _ in range(3)],  # sizes of a slot
+    0xF4: lambda decoder: [decoder.length() for _ in range(3)],  # sizes of a slot
     0xF7: skip_module,  # a module's auxiliary data
-    0xF8: Reader.length,  # a key's idle time (LRU)
-    0xF9: lambda reader: reader.take(1),  # a key's access frequency (LFU)
-    _COUNTS: lambda reader: (reader.length(), reader.length()),
+    0xF8: Decoder.length,  # a key's idle time (LRU)
+    0xF9: lambda decoder: decoder.take(1),  # a key's access frequency (LFU)
+    _COUNTS: lambda decoder: (decoder.length(), decoder.length()),
 }
 _REDIS_PARTS: Final[_Parts] = {
     **_PARTS,
@@ -226,55 +226,55 @@ _REDIS_PARTS: Final[_Parts] = {
 _VALKEY_PARTS: Final[_Parts] = {**_PARTS, 0xF3: _refuse_slot_import}
 
 
-def _read(reader: _FileReader) -> Iterator[Item]:
-    parts = _VALKEY_PARTS if reader.version >= VALKEY_VERSION else _REDIS_PARTS
+def _read(decoder: _FileDecoder) -> Iterator[Item]:
+    parts = _VALKEY_PARTS if decoder.version >= VALKEY_VERSION else _REDIS_PARTS
     database = deadline_ms = 0
-    while (code := reader.take(1)[0]) != _END:
+    while (code := decoder.take(1)[0]) != _END:
         if code == _DATABASE:
-            database = reader.length()
+            database = decoder.length()
         elif code == _UNTIL_MS:
-            deadline_ms = int.from_bytes(reader.take(8), "little")
+            deadline_ms = int.from_bytes(decoder.take(8), "little")
         elif code == _UNTIL_S:
-            deadline_ms = 1000 * int.from_bytes(reader.take(4), "little")
+            deadline_ms = 1000 * int.from_bytes(decoder.take(4), "little")
         elif code == _LIBRARY:
-            yield Library(reader.string())
+            yield Library(decoder.string())
         elif code == _AUX:
-            if (reader.string(), reader.string()) == (b"aof-base", b"1"):
+            if (decoder.string(), decoder.string()) == (b"aof-base", b"1"):
                 raise InvalidArgument(
                     "the file is the base of an append-only log, and lacks the writes since that "
                     f"log's last rewrite. To get them, {FROM_A_LOG}"
                 )
         elif code in parts:
-            parts[code](reader)
+            parts[code](decoder)
         else:
-            key = reader.string()
+            key = decoder.string()
             try:
-                type_, value = read_value(code, reader)
-                if reader.is_next(_KEYDB_DEADLINE):
+                type_, value = read_value(code, decoder)
+                if decoder.is_next(_KEYDB_DEADLINE):
                     raise OtherType("with KeyDB's expiring members")
             except OtherType as other:
                 yield OtherKey(database, key, str(other))
             else:
                 yield database, key, value, deadline_ms, type_
             deadline_ms = 0
-    if reader.version < _CHECKSUM_VERSION:
+    if decoder.version < _CHECKSUM_VERSION:
         return
-    computed = reader.checksum()
-    stated = int.from_bytes(reader.take(8), "little")
+    computed = decoder.checksum()
+    stated = int.from_bytes(decoder.take(8), "little")
     if stated not in (0, computed):  # 0: the writer had checksums turned off
         raise ValueError("the checksum is wrong")
 
 
-def _check_rest(reader: _FileReader) -> None:
+def _check_rest(decoder: _FileDecoder) -> None:
     """Raise InvalidArgument if commands or unknown data follow the checksum."""
-    rest = reader.peek(64)
+    rest = decoder.peek(64)
     if rest.startswith(_COMMANDS):
         raise InvalidArgument(
-            f"the file is an append-only log, whose commands from byte {reader.offset} on cannot "
+            f"the file is an append-only log, whose commands from byte {decoder.offset} on cannot "
             f"be imported: {FROM_A_LOG}"
         )
     if not _END_MARK.fullmatch(rest):
         raise InvalidArgument(
-            f"the RDB data ends at byte {reader.offset}, but the file goes on. If the rest has no "
-            f"keys that you need, import the output of `head -c {reader.offset} FILE`"
+            f"the RDB data ends at byte {decoder.offset}, but the file goes on. If the rest has no "
+            f"keys that you need, import the output of `head -c {decoder.offset} FILE`"
         )

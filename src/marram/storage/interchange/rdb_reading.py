@@ -13,7 +13,7 @@ first, and every length before it slices. A value must have all the elements tha
 
 Not here: writing (rdb.py), the commands, and files with many values (rdb_file.py).
 
-Threading: a Reader is for one thread; the rest are pure functions.
+Threading: a Decoder is for one thread; the rest are pure functions.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class NewerForm(ValueError):
     """A value has an unknown form, and its RDB version is new enough to explain that."""
 
 
-class Reader:
+class Decoder:
     """A cursor over a payload. Every method raises ValueError on truncated or invalid input.
 
     version: the RDB version of the data.
@@ -160,96 +160,96 @@ def _check_count(count: int, declared: int) -> None:
         raise ValueError(f"a value declares {declared} elements, but only {count} can be read")
 
 
-def _check_end(reader: Reader, count: int, declared: int, unknown: int = 0xFFFF) -> None:
+def _check_end(decoder: Decoder, count: int, declared: int, unknown: int = 0xFFFF) -> None:
     """Raise ValueError if a packed list has ended early.
 
     unknown: the value of `declared` that means that the list does not store its count.
     """
     _check_count(count, 0 if declared >= unknown else declared)
-    if not reader.at_end():
+    if not decoder.at_end():
         raise ValueError("a packed value goes on after its end mark")
 
 
 def _from_listpack(data: bytes) -> Iterator[bytes]:
-    reader, count = Reader(data), 0
-    _, declared = struct.unpack("<IH", reader.take(6))
-    while (first := reader.take(1)[0]) != 0xFF:
+    decoder, count = Decoder(data), 0
+    _, declared = struct.unpack("<IH", decoder.take(6))
+    while (first := decoder.take(1)[0]) != 0xFF:
         size, count = 1, count + 1
         if first < 0x80:
             yield b"%d" % first
         elif first < 0xC0:
-            yield reader.take(first & 0x3F)
+            yield decoder.take(first & 0x3F)
             size += first & 0x3F
         elif first < 0xE0:
-            value = (first & 0x1F) << 8 | reader.take(1)[0]
+            value = (first & 0x1F) << 8 | decoder.take(1)[0]
             yield b"%d" % (value - (1 << 13 if value >> 12 else 0))
             size = 2
         elif first < 0xF0:
-            length = (first & 0x0F) << 8 | reader.take(1)[0]
-            yield reader.take(length)
+            length = (first & 0x0F) << 8 | decoder.take(1)[0]
+            yield decoder.take(length)
             size = 2 + length
         elif first == 0xF0:
-            length = int.from_bytes(reader.take(4), "little")
-            yield reader.take(length)
+            length = int.from_bytes(decoder.take(4), "little")
+            yield decoder.take(length)
             size = 5 + length
         elif first <= 0xF4:
             width = (2, 3, 4, 8)[first - 0xF1]
-            yield b"%d" % int.from_bytes(reader.take(width), "little", signed=True)
+            yield b"%d" % int.from_bytes(decoder.take(width), "little", signed=True)
             size = 1 + width
         else:
             raise ValueError("no listpack")
         # Each element ends with its size, in seven bits a byte. Older servers, such as Redis 7.0,
         # put a zero before the sizes 2**14 - 1, 2**21 - 1 and 2**28 - 1.
-        if reader.take(-(-size.bit_length() // 7))[0] == 0:
-            reader.take(1)
-    _check_end(reader, count, declared)
+        if decoder.take(-(-size.bit_length() // 7))[0] == 0:
+            decoder.take(1)
+    _check_end(decoder, count, declared)
 
 
 def _from_ziplist(data: bytes) -> Iterator[bytes]:
-    reader, count = Reader(data), 0
-    _, _, declared = struct.unpack("<IIH", reader.take(10))
-    while (previous := reader.take(1)[0]) != 0xFF:
+    decoder, count = Decoder(data), 0
+    _, _, declared = struct.unpack("<IIH", decoder.take(10))
+    while (previous := decoder.take(1)[0]) != 0xFF:
         count += 1
         if previous == 0xFE:
-            reader.take(4)
-        first = reader.take(1)[0]
+            decoder.take(4)
+        first = decoder.take(1)[0]
         if first < 0x40:
-            yield reader.take(first)
+            yield decoder.take(first)
         elif first < 0x80:
-            yield reader.take((first & 0x3F) << 8 | reader.take(1)[0])
+            yield decoder.take((first & 0x3F) << 8 | decoder.take(1)[0])
         elif first == 0x80:
-            yield reader.take(int.from_bytes(reader.take(4), "big"))
+            yield decoder.take(int.from_bytes(decoder.take(4), "big"))
         elif 0xF1 <= first <= 0xFD:
             yield b"%d" % ((first & 0x0F) - 1)
         else:
             width = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}.get(first)
             if width is None:
                 raise ValueError("no ziplist")
-            yield b"%d" % int.from_bytes(reader.take(width), "little", signed=True)
-    _check_end(reader, count, declared)
+            yield b"%d" % int.from_bytes(decoder.take(width), "little", signed=True)
+    _check_end(decoder, count, declared)
 
 
 def _from_zipmap(data: bytes) -> Iterator[bytes]:
     """Yield the fields and values of a small hash, as Redis stored it before 2.6."""
-    reader, count = Reader(data), 0
-    declared_pairs = reader.take(1)[0]
-    while (size := reader.take(1)[0]) != 0xFF:
+    decoder, count = Decoder(data), 0
+    declared_pairs = decoder.take(1)[0]
+    while (size := decoder.take(1)[0]) != 0xFF:
         if size == 0xFE:
-            size = int.from_bytes(reader.take(4), "little")
+            size = int.from_bytes(decoder.take(4), "little")
         # Only a value, and not a field, has a count of unused bytes.
-        unused = reader.take(1)[0] if count % 2 else 0
-        yield reader.take(size + unused)[:size]
+        unused = decoder.take(1)[0] if count % 2 else 0
+        yield decoder.take(size + unused)[:size]
         count += 1
-    _check_end(reader, count // 2, declared_pairs, unknown=0xFE)
+    _check_end(decoder, count // 2, declared_pairs, unknown=0xFE)
 
 
 def _from_intset(data: bytes) -> Iterator[bytes]:
-    reader = Reader(data)
-    width, count = struct.unpack("<II", reader.take(8))
+    decoder = Decoder(data)
+    width, count = struct.unpack("<II", decoder.take(8))
     if width not in (2, 4, 8):
         raise ValueError("no intset")
     for _ in range(count):
-        yield b"%d" % int.from_bytes(reader.take(width), "little", signed=True)
+        yield b"%d" % int.from_bytes(decoder.take(width), "little", signed=True)
 
 
 def _scored(items: Sequence[bytes]) -> bytes:
@@ -257,33 +257,33 @@ def _scored(items: Sequence[bytes]) -> bytes:
     return op(ADD, [half for m, s in pairs for half in (score_bytes(float(s)), m)])
 
 
-def _with_doubles(reader: Reader) -> bytes:
+def _with_doubles(decoder: Decoder) -> bytes:
     items: list[bytes] = []
-    for _ in range(reader.length()):
-        member = reader.string()
-        items += (score_bytes(DOUBLE.unpack(reader.take(8))[0]), member)
+    for _ in range(decoder.length()):
+        member = decoder.string()
+        items += (score_bytes(DOUBLE.unpack(decoder.take(8))[0]), member)
     return op(ADD, items)
 
 
-def _with_texts(reader: Reader) -> bytes:
+def _with_texts(decoder: Decoder) -> bytes:
     """Read a sorted set whose scores are text, as Redis wrote it before 4.0."""
     items: list[bytes] = []
-    for _ in range(reader.length()):
-        member, size = reader.string(), reader.take(1)[0]
-        score = _SPECIAL_SCORES[size] if size in _SPECIAL_SCORES else float(reader.take(size))
+    for _ in range(decoder.length()):
+        member, size = decoder.string(), decoder.take(1)[0]
+        score = _SPECIAL_SCORES[size] if size in _SPECIAL_SCORES else float(decoder.take(size))
         items += (score_bytes(score), member)
     return op(ADD, items)
 
 
-def _quicklist(reader: Reader) -> bytes:
-    return op(PUSH_TAIL, [item for node in reader.strings() for item in _from_ziplist(node)])
+def _quicklist(decoder: Decoder) -> bytes:
+    return op(PUSH_TAIL, [item for node in decoder.strings() for item in _from_ziplist(node)])
 
 
-def _quicklist_2(reader: Reader) -> bytes:
+def _quicklist_2(decoder: Decoder) -> bytes:
     items: list[bytes] = []
-    for _ in range(reader.length()):
-        is_packed = reader.length() == 2
-        node = reader.string()
+    for _ in range(decoder.length()):
+        is_packed = decoder.length() == 2
+        node = decoder.string()
         items += _from_listpack(node) if is_packed else [node]
     return op(PUSH_TAIL, items)
 
@@ -312,23 +312,23 @@ def _entries(node: bytes, packed: bytes) -> Iterator[list[bytes]]:
             yield [id_, *fields]
 
 
-def _stream(reader: Reader, form: int) -> bytes:
+def _stream(decoder: Decoder, form: int) -> bytes:
     ops: list[bytes] = []
     first = b""
-    for _ in range(reader.length()):
-        for entry in _entries(reader.string(), reader.string()):
+    for _ in range(decoder.length()):
+        for entry in _entries(decoder.string(), decoder.string()):
             first = first or entry[0]
             ops.append(op(ADD, entry))
-    added, last, deleted = reader.length(), reader.id(), NO_ID
+    added, last, deleted = decoder.length(), decoder.id(), NO_ID
     _check_count(len(ops), added)
     if form >= 19:
-        reader.id()
-        deleted, added = reader.id(), reader.length()
+        decoder.id()
+        deleted, added = decoder.id(), decoder.length()
     ops.append(op(SET_LAST, [last, number(added), deleted]))
-    for _ in range(reader.length()):
-        name, group_last = reader.string(), reader.id()
+    for _ in range(decoder.length()):
+        name, group_last = decoder.string(), decoder.id()
         if form >= 19:
-            read = reader.length()
+            read = decoder.length()
         elif not added or group_last == last:
             # Before 7.0, Redis did not store the group's count of entries read. Estimate it as
             # Redis does.
@@ -336,62 +336,63 @@ def _stream(reader: Reader, form: int) -> bytes:
         else:
             read = -1 if group_last > first else int(group_last == first)
         ops.append(op(GROUP, [name, group_last, number(read + 1 & 2**64 - 1)]))
-        ops += _deliveries(reader, form, name)
+        ops += _deliveries(decoder, form, name)
     if form >= 26:
-        _skip_producers(reader)
+        _skip_producers(decoder)
     return b"".join(ops)
 
 
-def _deliveries(reader: Reader, form: int, group: bytes) -> Iterator[bytes]:
+def _deliveries(decoder: Decoder, form: int, group: bytes) -> Iterator[bytes]:
     """Yield the ops for a group's consumers and its pending entries."""
     pending = {
-        reader.take(16): (reader.take(8), number(reader.length())) for _ in range(reader.length())
+        decoder.take(16): (decoder.take(8), number(decoder.length()))
+        for _ in range(decoder.length())
     }
 
     def of_consumer(consumer: bytes, seen_ms: bytes, count: int) -> Iterator[bytes]:
         yield op(CONSUMER, [group, consumer, seen_ms])
         for _ in range(count):
-            id_ = reader.take(16)
+            id_ = decoder.take(16)
             yield op(PENDING, [group, consumer, id_, *pending[id_]])
 
-    for _ in range(reader.length()):
-        name, seen_ms = reader.string(), reader.take(8)
+    for _ in range(decoder.length()):
+        name, seen_ms = decoder.string(), decoder.take(8)
         if form >= 21:
-            reader.take(8)
-        yield from of_consumer(name, seen_ms, reader.length())
-    if form >= 27 and (released := reader.length()):
+            decoder.take(8)
+        yield from of_consumer(name, seen_ms, decoder.length())
+    if form >= 27 and (released := decoder.length()):
         # In Redis, entries that XNACK has released have no consumer. Give them to a consumer with
         # an empty name.
         yield from of_consumer(b"", number(0), released)
 
 
-def _skip_producers(reader: Reader) -> None:
+def _skip_producers(decoder: Decoder) -> None:
     """Skip what XADD IDMP remembers: two limits, the ids of each producer, and two counters."""
-    reader.id()
-    for _ in range(reader.length()):
-        reader.string()
-        for _ in range(reader.length()):
-            reader.string()
-            reader.id()
-    reader.id()
+    decoder.id()
+    for _ in range(decoder.length()):
+        decoder.string()
+        for _ in range(decoder.length()):
+            decoder.string()
+            decoder.id()
+    decoder.id()
 
 
-def _timed_fields(reader: Reader) -> bytes:
-    first_ms = read_number(reader.take(8))
+def _timed_fields(decoder: Decoder) -> bytes:
+    first_ms = read_number(decoder.take(8))
     items: list[bytes] = []
     until: list[bytes] = []
-    for _ in range(reader.length()):
-        later, field = reader.length(), reader.string()
-        items += (field, reader.string())
+    for _ in range(decoder.length()):
+        later, field = decoder.length(), decoder.string()
+        items += (field, decoder.string())
         if later:
             until += (number(first_ms + later - 1), field)
     return op(ADD, items) + op(UNTIL, until)
 
 
-def _packed_timed_fields(reader: Reader) -> bytes:
+def _packed_timed_fields(decoder: Decoder) -> bytes:
     """Read a hash as a listpack of triples: field, value, and deadline or 0."""
-    reader.take(8)
-    words = list(_from_listpack(reader.string()))
+    decoder.take(8)
+    words = list(_from_listpack(decoder.string()))
     items: list[bytes] = []
     until: list[bytes] = []
     for field, value, at_ms in zip(*[iter(words)] * 3, strict=True):
@@ -400,20 +401,20 @@ def _packed_timed_fields(reader: Reader) -> bytes:
     return op(ADD, items) + op(UNTIL, until)
 
 
-def _fields_until(reader: Reader) -> bytes:
+def _fields_until(decoder: Decoder) -> bytes:
     """Read a hash as Valkey 9 writes it: field, value, and deadline or -1."""
     items: list[bytes] = []
     until: list[bytes] = []
-    for _ in range(reader.length()):
-        field = reader.string()
-        items += (field, reader.string())
-        at_ms = reader.take(8)
+    for _ in range(decoder.length()):
+        field = decoder.string()
+        items += (field, decoder.string())
+        at_ms = decoder.take(8)
         if at_ms != _NEVER:
             until += (at_ms, field)
     return op(ADD, items) + op(UNTIL, until)
 
 
-def _template_hash(reader: Reader, *, is_packed: bool, is_shared: bool) -> bytes:
+def _template_hash(decoder: Decoder, *, is_packed: bool, is_shared: bool) -> bytes:
     """Read a hash whose field names stand apart from its values, as Redis 8.10 can write it.
 
     is_packed: the values are a listpack, which begins with the number of the template.
@@ -421,75 +422,75 @@ def _template_hash(reader: Reader, *, is_packed: bool, is_shared: bool) -> bytes
     """
     fields: list[bytes] = []
     if not is_shared:
-        fields = reader.strings() if reader.length() else list(_from_listpack(reader.string()))
+        fields = decoder.strings() if decoder.length() else list(_from_listpack(decoder.string()))
     if is_packed:
-        template, *values = _from_listpack(reader.string())
-        fields = reader.templates[int(template)] if is_shared else fields
+        template, *values = _from_listpack(decoder.string())
+        fields = decoder.templates[int(template)] if is_shared else fields
     else:
-        fields = reader.templates[reader.length()] if is_shared else fields
-        values = [reader.string() for _ in fields]
+        fields = decoder.templates[decoder.length()] if is_shared else fields
+        values = [decoder.string() for _ in fields]
     return op(ADD, [half for pair in zip(fields, values, strict=True) for half in pair])
 
 
 # -- types that marram does not have ---------------------------------------------------------------
 
-_MODULE_PARTS: Final[dict[int, Callable[[Reader], object]]] = {
-    1: Reader.length,
-    2: Reader.length,
-    3: lambda reader: reader.take(4),
-    4: lambda reader: reader.take(8),
-    5: Reader.string,
+_MODULE_PARTS: Final[dict[int, Callable[[Decoder], object]]] = {
+    1: Decoder.length,
+    2: Decoder.length,
+    3: lambda decoder: decoder.take(4),
+    4: lambda decoder: decoder.take(8),
+    5: Decoder.string,
 }
 
 
-def skip_module(reader: Reader) -> None:
+def skip_module(decoder: Decoder) -> None:
     """Skip a module's value: its id, then its parts."""
-    reader.length()
-    _skip_module_parts(reader)
+    decoder.length()
+    _skip_module_parts(decoder)
 
 
-def skip_key_metadata(reader: Reader) -> None:
+def skip_key_metadata(decoder: Decoder) -> None:
     """Skip what modules have attached to the next key."""
-    for _ in range(reader.length()):
-        reader.take(4)
-        _skip_module_parts(reader)
+    for _ in range(decoder.length()):
+        decoder.take(4)
+        _skip_module_parts(decoder)
 
 
-def _skip_module_parts(reader: Reader) -> None:
-    while (kind := reader.length()) != 0:
+def _skip_module_parts(decoder: Decoder) -> None:
+    while (kind := decoder.length()) != 0:
         if kind not in _MODULE_PARTS:
             raise ValueError("a module's value has a part of an unknown kind")
-        _MODULE_PARTS[kind](reader)
+        _MODULE_PARTS[kind](decoder)
 
 
-def _skip_array(reader: Reader) -> None:
-    count = reader.length()
-    if reader.length():
-        reader.length()  # the index at which ARINSERT continues
+def _skip_array(decoder: Decoder) -> None:
+    count = decoder.length()
+    if decoder.length():
+        decoder.length()  # the index at which ARINSERT continues
     for _ in range(count):
-        reader.length()
-        if reader.length() in (1, 2):  # an integer or a double
-            reader.take(8)
+        decoder.length()
+        if decoder.length() in (1, 2):  # an integer or a double
+            decoder.take(8)
         else:
-            reader.string()
+            decoder.string()
 
 
-def _skip_timed_members(reader: Reader) -> None:
-    reader.take(8)
-    for _ in range(reader.length()):
-        reader.length()
-        reader.string()
+def _skip_timed_members(decoder: Decoder) -> None:
+    decoder.take(8)
+    for _ in range(decoder.length()):
+        decoder.length()
+        decoder.string()
 
 
-def _skip_path_hash(reader: Reader) -> None:
-    for _ in range(reader.length()):
-        reader.string()
-        reader.strings(2)
+def _skip_path_hash(decoder: Decoder) -> None:
+    for _ in range(decoder.length()):
+        decoder.string()
+        decoder.strings(2)
 
 
 # -- the forms -------------------------------------------------------------------------------------
 
-_Form = tuple[int | str, Callable[[Reader], Any]]
+_Form = tuple[int | str, Callable[[Decoder], Any]]
 """How to read a form: (marram's type, its reader), or (an unsupported type's name, a skipper)."""
 
 _FORMS: Final[dict[int, _Form]] = {
@@ -527,7 +528,7 @@ _REDIS_FORMS: Final[dict[int, _Form]] = {
     # two forms are skipped.
     34: ("set with expiring members", lambda r: (r.take(8), r.string())),
     35: ("set with expiring members", _skip_timed_members),
-    36: ("rate limiter", Reader.length),
+    36: ("rate limiter", Decoder.length),
 }
 _VALKEY_FORMS: Final[dict[int, _Form]] = {
     **_FORMS,
@@ -539,18 +540,18 @@ NO_EVICTION, KEY_METADATA = 0xF1, 0xF3
 """The opcodes that Redis may put before a value's form, in a payload as in a file."""
 
 
-def read_value(form: int, reader: Reader) -> tuple[int, bytes]:
+def read_value(form: int, decoder: Decoder) -> tuple[int, bytes]:
     """Read the next value; return (type, a row's value).
 
     Raises OtherType after consuming the value; NewerForm; ValueError if the value is invalid.
     """
-    forms = _VALKEY_FORMS if reader.version >= VALKEY_VERSION else _REDIS_FORMS
+    forms = _VALKEY_FORMS if decoder.version >= VALKEY_VERSION else _REDIS_FORMS
     if form not in forms:
-        kind = NewerForm if reader.version > TIMED_VERSION else ValueError
-        raise kind(f"form {form} of RDB version {reader.version} is not known here")
+        kind = NewerForm if decoder.version > TIMED_VERSION else ValueError
+        raise kind(f"form {form} of RDB version {decoder.version} is not known here")
     type_, read = forms[form]
     try:
-        value = read(reader)
+        value = read(decoder)
         if isinstance(type_, str):
             raise OtherType(type_)
         return type_, value if type_ == TYPE_STRING else made_by(type_, value)
@@ -558,7 +559,7 @@ def read_value(form: int, reader: Reader) -> tuple[int, bytes]:
         raise ValueError("no value") from error
 
 
-def _reader_of(payload: bytes) -> Reader:
+def _reader_of(payload: bytes) -> Decoder:
     """Check a payload's footer, and return a reader of what precedes it. Raises BadFooter."""
     if len(payload) < FOOTER.size:
         raise BadFooter("too short")
@@ -566,32 +567,32 @@ def _reader_of(payload: bytes) -> Reader:
     version, checksum = FOOTER.unpack(footer)
     if checksum != crc64(footer[:2], crc64(body)):
         raise BadFooter("damaged")
-    return Reader(body, version)
+    return Decoder(body, version)
 
 
 def value_of(payload: bytes) -> tuple[int, bytes]:
     """Decode a DUMP payload into (type, a row's value). Raises BadFooter, and as read_value()."""
-    reader = _reader_of(payload)
-    form = reader.take(1)[0]
-    while form in (NO_EVICTION, KEY_METADATA) and reader.version < VALKEY_VERSION:
+    decoder = _reader_of(payload)
+    form = decoder.take(1)[0]
+    while form in (NO_EVICTION, KEY_METADATA) and decoder.version < VALKEY_VERSION:
         if form == KEY_METADATA:
-            skip_key_metadata(reader)
-        form = reader.take(1)[0]
-    found = read_value(form, reader)
-    if not reader.at_end():
+            skip_key_metadata(decoder)
+        form = decoder.take(1)[0]
+    found = read_value(form, decoder)
+    if not decoder.at_end():
         raise ValueError("there are extra bytes after the value")
     return found
 
 
 def libraries_of(payload: bytes) -> list[bytes]:
     """Decode a FUNCTION DUMP payload into source texts. Raises BadFooter, ValueError."""
-    reader = _reader_of(payload)
+    decoder = _reader_of(payload)
     texts = []
-    while not reader.at_end():
-        if reader.take(1) != LIBRARY:
+    while not decoder.at_end():
+        if decoder.take(1) != LIBRARY:
             raise ValueError("given type is not a function")
         try:
-            texts.append(reader.string())
+            texts.append(decoder.string())
         except (LookupError, ValueError):
             raise ValueError("failed loading the given functions payload") from None
     return texts

@@ -1,4 +1,4 @@
-"""What the readers of CSV and JSON share: a record, how they report, and the search for duplicates.
+"""What the parsers of CSV and JSON share: a record, how they report, and the search for duplicates.
 
 A record is a row of a table or an object of a JSON file. It is stored as JSON, under the text of
 one of its fields.
@@ -115,7 +115,7 @@ def _slices(records: Iterable[Record]) -> Iterator[list[Encoded]]:
         try:
             found.append((line, key.encode(), value.encode()))
         except UnicodeEncodeError:
-            # The readers have turned any bytes that are not UTF-8 into surrogates.
+            # The parsers have turned any bytes that are not UTF-8 into surrogates.
             raise not_utf8(line) from None
         size += len(value)
         if len(found) == _SLICE_RECORDS or size >= _SLICE_BYTES:

@@ -46,7 +46,7 @@ def open_text(pieces: Iterator[bytes], encoding: str | None) -> tuple[bytes, io.
 
     pieces: the input; only the last piece may be shorter than PIECE_BYTES.
     encoding: that of a file without a byte order mark; None for UTF-8.
-    Bytes that are not UTF-8 are passed on, for the reader to refuse with their line.
+    Bytes that are not UTF-8 are passed on, for the parser to refuse with their line.
     This and the stream raise InvalidArgument.
     """
     first = next(pieces, b"")

@@ -110,7 +110,7 @@ class Rpc(Stream):
         self.user: User | None = None
         self.metadata: dict[str, list[str]] = {}
         self._running = running
-        self._reader: wire.MessageReader | None = None  # None if the request's bytes are ignored
+        self._decoder: wire.MessageDecoder | None = None  # None if the request's bytes are ignored
         self._is_started = False
         self._is_long = False  # the request needs room
         self._task: asyncio.Task[None] | None = None  # while the handler runs
@@ -131,20 +131,20 @@ class Rpc(Stream):
 
         is_last: ignore all that follows this message.
         """
-        reader = self._reader
-        assert reader is not None
-        while (taken := reader.take()) is None:
+        decoder = self._decoder
+        assert decoder is not None
+        while (taken := decoder.take()) is None:
             if self.has_request_ended:
-                if reader.is_empty:
+                if decoder.is_empty:
                     return None
                 raise Failure(Status.INTERNAL, "the request ends within a message")
             self._more = self.connection.loop.create_future()
             await self._more
         data, is_compressed = taken
         if is_last:
-            self._reader = None
+            self._decoder = None
         try:
-            return parse(await self._inflate(reader, data) if is_compressed else data)
+            return parse(await self._inflate(decoder, data) if is_compressed else data)
         except DecodeError as error:
             raise Failure(Status.INTERNAL, f"the message is malformed: {error}") from None
 
@@ -190,11 +190,11 @@ class Rpc(Stream):
             self._fail(error)
             return
         if self.method.access is Access.REFLECTION:
-            self._reader = wire.MessageReader(_REFLECTION_BYTES, request.encoding)
+            self._decoder = wire.MessageDecoder(_REFLECTION_BYTES, request.encoding)
         elif self.user is not None:
             self.metadata = request.metadata
             max_bytes = self._running.config.http_max_body_bytes
-            self._reader = wire.MessageReader(max_bytes, request.encoding)
+            self._decoder = wire.MessageDecoder(max_bytes, request.encoding)
         else:
             self._start()
         if request.timeout_s is not None:
@@ -202,10 +202,10 @@ class Rpc(Stream):
 
     def received(self, data: bytes) -> None:
         """Keep bytes of the request, and let the handler go on if it has something to read."""
-        if self._reader is None:
+        if self._decoder is None:
             return
         try:
-            has_message = self._reader.feed(data)
+            has_message = self._decoder.feed(data)
         except Failure as failure:
             self.abort(failure)
             return
@@ -214,13 +214,13 @@ class Rpc(Stream):
                 self._start()
             elif self._more is not None and not self._more.done():
                 self._more.set_result(None)
-        elif not self._is_long and self._reader.announced_bytes > SHORT_REQUEST_BYTES:
+        elif not self._is_long and self._decoder.announced_bytes > SHORT_REQUEST_BYTES:
             self._is_long = True
-            self.expect(self._reader.announced_bytes)
+            self.expect(self._decoder.announced_bytes)
 
     def closed(self) -> None:
         """Cancel the handler if it still runs, and free the call's place."""
-        self._reader = None
+        self._decoder = None
         if self._timer is not None:
             self._timer.cancel()
         if self._task is not None:
@@ -247,7 +247,7 @@ class Rpc(Stream):
                 self.send_head(wire.HEAD)
             self.finish(wire.HEAD, wire.SUCCESS)
         finally:
-            self._task = self._reader = None
+            self._task = self._decoder = None
 
     def abort(self, failure: Failure) -> None:
         """End the call now. If its client is not taking the replies, it gets a reset instead."""
@@ -275,21 +275,21 @@ class Rpc(Stream):
         failure = failure_of(error)
         self.finish(failure.head, failure.trailers)
 
-    async def _inflate(self, reader: wire.MessageReader, data: bytes) -> bytes:
+    async def _inflate(self, decoder: wire.MessageDecoder, data: bytes) -> bytes:
         room = self.connection.inflated
-        while (message := await self._inflate_in_room(reader, data)) is None:
+        while (message := await self._inflate_in_room(decoder, data)) is None:
             await room.wait(self.number)
         room.take(self.number, len(message))
         return message
 
-    async def _inflate_in_room(self, reader: wire.MessageReader, data: bytes) -> bytes | None:
+    async def _inflate_in_room(self, decoder: wire.MessageDecoder, data: bytes) -> bytes | None:
         """Return the decompressed message; None if it is long, and the connection has no room."""
         room, size_bytes = self.connection.inflated, 0
         # A few bytes can expand to the largest allowed message, so each connection decompresses
         # only one message at a time.
         async with self._running.inflating.setdefault(self.connection, asyncio.Lock()):
             pieces, turn_bytes = [], 0
-            for piece in reader.inflate(data):
+            for piece in decoder.inflate(data):
                 pieces.append(piece)
                 size_bytes += len(piece)
                 if size_bytes > room.short_bytes and not room.reserve(self.number):

@@ -211,7 +211,7 @@ def _read_varint(data: bytes, at: int) -> tuple[int, int]:
     raise IndexError("a varint must have at most 10 bytes")
 
 
-class MessageReader:
+class MessageDecoder:
     """Splits a request's bytes into messages.
 
     A message above max_bytes is refused by its prefix, before its bytes arrive. A compressed one is

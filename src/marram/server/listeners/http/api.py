@@ -147,13 +147,13 @@ class Api:
         """Return the response header that says where a write is in the commit order."""
         return {POSITION_HEADER: call.position_text()}
 
-    async def read_body(self, request: Request, reader: Callable[[Document], Sliced[T]]) -> T:
-        """Parse the request's JSON body with `reader`, from bodies.py. Raises Refused."""
+    async def read_body(self, request: Request, convert: Callable[[Document], Sliced[T]]) -> T:
+        """Parse the request's JSON body with `convert`, from bodies.py. Raises Refused."""
         body = Document(await self.read_json_bytes(request))
         if body.size_bytes <= _LARGE_BODY_BYTES:
-            return await body.read(reader)
+            return await body.read(convert)
         async with self._parses_large_body:
-            return await body.read(reader)
+            return await body.read(convert)
 
     async def read_json_bytes(self, request: Request) -> deque[bytes]:
         """Return a body declared as JSON, in chunks and unparsed. Raises Refused."""

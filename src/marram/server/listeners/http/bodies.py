@@ -4,8 +4,9 @@ Parsing is strict: only UTF-8, no NaN, no duplicate or unknown members, and only
 
 * A body either becomes a value of the documented shape, or raises Refused with a precise message.
   No other exception escapes.
-* The readers work in short slices, which the caller runs with Document.read() (json_slices.py).
-* A reader drops each part of the parsed body that it has converted, so it holds a body only once.
+* The converters work in short slices, which the caller runs with Document.read() (json_slices.py).
+* A converter drops each part of the parsed body that it has converted, so it holds a body only
+  once.
 * Deep nesting, long numbers and large bodies cost bounded time and memory. Nothing in a body is
   ever evaluated.
 

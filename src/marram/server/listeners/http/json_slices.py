@@ -99,10 +99,10 @@ class Document:
         # This set has the id() of each container that is larger than a window.
         self._large: set[int] = set()
 
-    async def read(self, reader: Callable[[Document], Sliced[T]]) -> T:
-        """Return reader(self), run in turns, and free what parse() has made.
+    async def read(self, convert: Callable[[Document], Sliced[T]]) -> T:
+        """Return convert(self), run in turns, and free what parse() has made.
 
-        Freeing empties the parsed arrays and objects. To keep one of them, the reader must remove
+        Freeing empties the parsed arrays and objects. To keep one of them, `convert` must remove
         it from its parent.
         """
         # A garbage collection would traverse everything parsed so far, and block the event loop.
@@ -110,7 +110,7 @@ class Document:
         if pauses_collector:
             gc.disable()
         try:
-            return await in_turns(reader(self))
+            return await in_turns(convert(self))
         finally:
             try:
                 if self._chunks or self._owned:

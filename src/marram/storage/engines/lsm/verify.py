@@ -1,6 +1,6 @@
 """Verifies a tree: its manifest, and every block of the tables and blobs that it lists.
 
-Not here: the checks of each format, which its reader makes, and the walk over a store's files
+Not here: the checks of each format, which its decoder makes, and the walk over a store's files
 (tools/verify.py).
 Threading: it only reads; the caller keeps the files from being removed.
 """

@@ -15,7 +15,7 @@ torn tail or damage, by the rules of log/decoder.py; a torn tail is passed on un
 recovery finds and reports it. Memory is bounded by the largest frame or record.
 
 Not here: which files are read through this module (upgrade.py).
-Threading: one reader for each file.
+Threading: one thread for each file.
 """
 
 from __future__ import annotations

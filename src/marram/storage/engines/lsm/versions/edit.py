@@ -96,7 +96,7 @@ def decode_edit(data: bytes) -> VersionEdit:
         raise ValueError("an edit is cut short")
     if data[0] > EDIT_FORMAT:
         raise LaterFormat(f"an edit of format {data[0]}")
-    source = _ByteReader(data)
+    source = _Decoder(data)
     format_, removals, additions = source.take(_EDIT)
     if format_ != EDIT_FORMAT or data[1:4] != b"\0\0\0":
         raise ValueError("unknown fields at the start of an edit")
@@ -111,7 +111,7 @@ def decode_edit(data: bytes) -> VersionEdit:
     return VersionEdit(tuple(added), tuple(removed))
 
 
-class _ByteReader:
+class _Decoder:
     """Reads fields from bytes, front to back."""
 
     __slots__ = ("_data", "offset")
@@ -139,7 +139,7 @@ def _checked_level(level: int) -> int:
     return level
 
 
-def _decode_addition(source: _ByteReader) -> tuple[int, TableMeta]:
+def _decode_addition(source: _Decoder) -> tuple[int, TableMeta]:
     level, flags, zero, start_size, stop_size, *numbers = source.take(_ADDITION)
     if zero or flags & ~(_HAS_DEADLINES | _HAS_RANGES | _HAS_BLOBS):
         raise LaterFormat(f"a table with flags {flags}, {zero}")
