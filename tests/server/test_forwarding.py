@@ -551,7 +551,7 @@ def test_a_watch_has_every_change_once_while_slots_move(tmp_path: Path) -> None:
             assert by_key(found) == by_key(written)
         # The watches that began at the first node have left no feed of their own behind.
         assert first.call(
-            lambda at: all(each.lib_version for each in at.node.feeds._readers if each.lib_name)
+            lambda at: all(each.lib_version for each in at.node.feeds._consumers if each.lib_name)
         )
         with watch(first, "http", "m", found[-12][2]) as events:
             assert by_key([*found[:-11], *islice(events, 11)]) == by_key(written)

@@ -158,7 +158,7 @@ def backlog(figures: Figures) -> Finding | None:
 
 
 def held_log(figures: Figures) -> Finding | None:
-    """Lagging readers of the log keep more old log on disk than the limit allows."""
+    """Lagging consumers of the log keep more old log on disk than the limit allows."""
     own = figures["marram"]
     kept, limit = own.get("history_kept_bytes", 0), own.get("history_limit_bytes", 0)
     if kept <= limit or not own.get("history_held_by"):

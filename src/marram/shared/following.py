@@ -71,7 +71,7 @@ class FollowingSource(Generic[S]):
         self._hold = _LogHold(self._sharing.name, self.position)
 
     def close(self) -> None:
-        """Release everything, and wake a waiting reader; idempotent, from any thread."""
+        """Release everything, and wake a waiting consumer; idempotent, from any thread."""
         self._is_open = False
         self._source.close()
         if self._hold is not None:
@@ -92,7 +92,7 @@ class FollowingSource(Generic[S]):
         on_quiet()
 
     def _wake(self) -> None:
-        """Wake a blocked reader and release the log, because the handle is closing.
+        """Wake a blocked consumer and release the log, because the handle is closing.
 
         A remote source ends with the handle's connections. A local source must be closed here,
         because the store may stay open for other handles.

@@ -95,7 +95,7 @@ class LocalFeed(Closable, Generic[B]):
                 pass  # the first call of more() raises the error again
 
     def close(self) -> None:
-        """Stop listening, wake the reader, and release the feed."""
+        """Stop listening, wake the consumer, and release the feed."""
         self._is_open = False
         self._store.group_commit.wait_queue.listeners.pop(self._listener, None)
         self._store.expiry.watches.discard(self._listener)
@@ -113,7 +113,7 @@ class LocalFeed(Closable, Generic[B]):
             self._release_if_closed()
 
     def _release_if_closed(self) -> None:
-        """Release the feed after close(). If a reader is using it, leave that to the reader."""
+        """Release the feed after close(). If a consumer is using it, leave that to the consumer."""
         if not self._is_open and self._reading.acquire(blocking=False):
             try:
                 self._feed.close()

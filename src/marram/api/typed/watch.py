@@ -68,7 +68,7 @@ class TypedWatch(_Decoding["Watch", K, V]):
     __slots__ = ()
 
     def close(self) -> None:
-        """End the iteration, also for a reader that waits for the next event; idempotent."""
+        """End the iteration, also for a consumer that waits for the next event; idempotent."""
         self._watch.close()
 
     def __iter__(self) -> Self:

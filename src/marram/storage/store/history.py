@@ -8,7 +8,7 @@ from them, and each is checked: damage raises Corruption with file and offset, a
 is returned.
 
 Each log has a sparse index in memory, so that finding a position does not read the log from its
-start. Recovery and readers index the offsets that they read, and a replica indexes those that it
+start. Recovery and consumers index the offsets that they read, and a replica indexes those that it
 writes. A new leader needs the index, because it commits nothing before it has found its followers'
 positions.
 
@@ -28,7 +28,7 @@ replica_log_bytes sets a limit.
 
 Not here: the bytes of a log (log/), and removing the files (retention.py).
 Threading: any thread. `_lock` guards the list of logs, and is taken after the store's lock. A
-LogTail belongs to one reader.
+LogTail belongs to one consumer.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ FIRST_EPOCH: Final = 1
 """The epoch of a store that was never promoted, restored or converted."""
 
 BACKUP_LOG_BYTES: Final = 256 << 20
-"""At most this much log is kept for a backup's next run, unless a reader holds it."""
+"""At most this much log is kept for a backup's next run, unless a consumer holds it."""
 
 _NO_END = 2**62
 # The sparse index has at most one entry for this many bytes of log.
@@ -174,7 +174,7 @@ class History:
         self._lock = BriefLock()
         # `_lock` guards all of the following fields. Only unhold() changes one without the lock.
         self._logs: list[KeptLog] = []
-        self._holds: dict[str, int] = {}  # each reader's position, by its name
+        self._holds: dict[str, int] = {}  # each consumer's position, by its name
         # These are the positions of a shared directory's watches, as last read from their files.
         self._watches: dict[str, int] = {}
         self._tails: WeakSet[LogTail] = WeakSet()
@@ -242,7 +242,7 @@ class History:
         return tail
 
     def index_end(self) -> None:
-        """Add the end of the durable log to its index, so that a reader can begin near there."""
+        """Add the end of the durable log to its index, so that a consumer can begin near there."""
         number, end, sequence, epoch, chain = self._positions.point
         log = self._logs[-1]
         if number == log.header.number:
@@ -261,7 +261,7 @@ class History:
         pending = frames[0]
         if len(pending.pieces) != pending.count:
             return None
-        # This frame is sent to the replicas from memory, so no reader of the log would index it.
+        # This frame is sent to the replicas from memory, so no consumer of the log would index it.
         self.index_end()
         payload = b"".join(pending.pieces)
         chain = crc32(payload, positions.point[-1])
@@ -281,15 +281,15 @@ class History:
                         frame.payload, frame.count, frame.first_sequence, frame.epoch, frame.time_ms
                     )
 
-    # -- readers that need the log kept ------------------------------------------------------------
+    # -- consumers that need the log kept ----------------------------------------------------------
 
     def hold(self, name: str, after: int) -> None:
-        """Keep the batches after this position for a reader. Call it again as the reader moves."""
+        """Keep the batches after this position for a consumer. Call it again to move the hold."""
         with self._lock:
             self._holds[name] = after
 
     def unhold(self, name: str) -> None:
-        """Remove a reader's hold. This takes no lock, because a finalizer may run under `_lock`."""
+        """Remove a consumer's hold. This takes no lock: a finalizer may run under `_lock`."""
         self._holds.pop(name, None)
 
     def stats(self) -> HistoryStats:
@@ -302,7 +302,7 @@ class History:
                 "kept_bytes": sum(log.end or 0 for log in older),
                 "limit_bytes": self._limit_bytes,
                 "limit_age_s": self._limit_ms // 1000,
-                "followers": dict(sorted(self._readers().items())),
+                "followers": dict(sorted(self._consumers().items())),
                 "dropped_logs": self._dropped,
                 "dropped_while_needed": self._dropped_needed,
             }
@@ -318,7 +318,7 @@ class History:
     def restarting(self, header: LogHeader) -> Iterator[list[int]]:
         """Replace the whole history by one that begins with this log, when the block ends.
 
-        Readers wait during the block. Yields the numbers of the old logs. Under the store's lock.
+        Consumers wait during the block. Yields the numbers of the old logs. Under the store's lock.
         """
         with self._lock:
             yield [*self._damaged, *(log.header.number for log in self._logs)]
@@ -349,7 +349,7 @@ class History:
         with self._lock:
             gone = [log.header.number for log in self._logs if log.header.number >= header.number]
             kept = self._logs[: len(self._logs) - len(gone)]
-            # Replace the KeptLog of the log that is cut. Its readers may be past the cut, and now
+            # Replace the KeptLog of the log that is cut. Its consumers may be past the cut, and now
             # get LogGone.
             log = KeptLog(kept[-1].header)
             log.places = [at for at in kept[-1].places if at.offset <= header.previous_end]
@@ -378,19 +378,19 @@ class History:
     def release_for_space(self) -> list[int]:
         """Drop kept logs because the disk is full; return the numbers of the files to remove.
 
-        It drops the oldest logs that no reader needs. If a reader needs even the oldest log, it
+        It drops the oldest logs that no consumer needs. If a consumer needs even the oldest log, it
         drops all kept logs.
         """
         self._find_watches()
         with self._lock:
-            is_needed = self._has_kept() and bool(self._readers_of_oldest())
+            is_needed = self._has_kept() and bool(self._consumers_of_oldest())
             removed: list[int] = []
-            while self._has_kept() and (is_needed or not self._readers_of_oldest()):
+            while self._has_kept() and (is_needed or not self._consumers_of_oldest()):
                 removed.append(self._drop_oldest())
         return removed
 
     def close_removed(self, numbers: Sequence[int]) -> None:
-        """Close the readers' files of logs that were dropped, so that their space is freed."""
+        """Close the consumers' files of logs that were dropped, so that their space is freed."""
         with self._lock:
             tails = [tail for tail in self._tails if tail._log.header.number in numbers]
         for tail in tails:
@@ -399,7 +399,7 @@ class History:
                     tail._close_file()
 
     def close_tails(self) -> None:
-        """Close the files of all readers, after a hand-over."""
+        """Close the files of all consumers, after a hand-over."""
         with self._lock:
             numbers = [tail._log.header.number for tail in self._tails]
         self.close_removed(numbers)
@@ -515,7 +515,7 @@ class History:
             at = bisect_right(log.places, sequence, key=lambda place: place.sequence)
             place = log.places[at - 1] if at else None
         number, end, newest, epoch, chain = self._positions.point
-        # Most readers begin at the end of the log, whose offset is known without the index.
+        # Most consumers begin at the end of the log, whose offset is known without the index.
         if number == log.header.number and newest <= sequence:
             place = LogOffset(end, newest, epoch, chain)
         scan = LogScan(file, log.header, place)
@@ -542,7 +542,7 @@ class History:
         if not self._has_kept():
             return False
         kept = [log.end or 0 for log in self._logs if log.header.number < self._first_live]
-        if self._readers_of_oldest():
+        if self._consumers_of_oldest():
             return sum(kept) > max(self._limit_bytes, free_bytes)
         start, stop = (log.header.base_sequence for log in self._logs[:2])
         is_awaited = any(start <= position < stop for position in self.backed_up)
@@ -557,19 +557,19 @@ class History:
             with contextlib.suppress(OSError):
                 self._watches = watch_positions(self._env, self._directory)
 
-    def _readers(self) -> dict[str, int]:
-        """Return the position of each reader. A watch without a position needs all logs."""
+    def _consumers(self) -> dict[str, int]:
+        """Return the position of each consumer. A watch without a position needs all logs."""
         oldest = self._logs[0].header.base_sequence
         return {name: at or oldest for name, at in self._watches.items()} | self._holds
 
-    def _readers_of_oldest(self) -> list[str]:
-        """Return the readers whose positions lie in the oldest log. There must be a second log."""
+    def _consumers_of_oldest(self) -> list[str]:
+        """Return the consumers that are in the oldest log. There must be a second log."""
         start, stop = (log.header.base_sequence for log in self._logs[:2])
-        return [name for name, position in self._readers().items() if start <= position < stop]
+        return [name for name, position in self._consumers().items() if start <= position < stop]
 
     def _drop_oldest(self) -> int:
         """Forget the oldest log; returns its number."""
-        needed_by = self._readers_of_oldest()
+        needed_by = self._consumers_of_oldest()
         self._logs[0].is_dropped = True
         number = self._logs.pop(0).header.number
         self._dropped += 1
@@ -587,7 +587,7 @@ class History:
 class LogTail:
     """Reads the batches after a position, frame by frame, across logs. See History.tail().
 
-    It belongs to one reader, which must close() it.
+    It belongs to one consumer, which must close() it.
     """
 
     def __init__(

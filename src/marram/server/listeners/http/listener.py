@@ -5,7 +5,7 @@ Transfer-Encoding, a malformed length, or a line that ends without CR. This modu
 
 * A connection holds the headers of at most one request, bounded in size and number.
 * A request that does not arrive completely in time ends its connection, even if it trickles in.
-  So does a response that the client does not read. A feed gets much longer: its reader works
+  So does a response that the client does not read. A feed gets much longer: its consumer works
   between events, and the kernel's buffers can hide that progress for hundreds of events.
 * A stop ends an unread feed at once, and any other unread response after a fifth of its timeout.
 * A refused client can read why, even while it is still sending. The rest of its request is

@@ -1,10 +1,10 @@
 """The newest changes in the log, read and decoded once for all change feeds that have caught up.
 
 RecentChanges buffers a gapless run of committed batches, RECENT_BYTES at most, while any feed is
-open. ByPrefix finds the readers that a change concerns by their key prefixes, so each change is
-examined once, however many readers wait.
+open. ByPrefix finds the consumers that a change concerns by their key prefixes, so each change is
+examined once, however many consumers wait.
 
-Not here: the readers and their requests (feeds.py).
+Not here: the consumers and their requests (feeds.py).
 Threading: the node's thread.
 """
 
@@ -97,8 +97,8 @@ class RecentChanges:
         if not self.is_on or not self._start.sequence <= first <= last <= self.end.sequence:
             return False
         own = self.batch_at(position)
-        # A position with another epoch or mark may belong to a different history. The reader's own
-        # Feed checks that.
+        # A position with another epoch or mark may belong to a different history. The consumer's
+        # own Feed checks that.
         return position.epoch == own.epoch and position.mark in ("", own.mark)
 
     def batch_at(self, position: FeedPosition) -> FeedPosition | _RecentBatch:
@@ -111,7 +111,7 @@ class RecentChanges:
 
         The caller must not change the list. Raises LogGone at a SWAPDB.
         """
-        # A commit wakes all readers of a prefix in one turn, and they need the same events.
+        # A commit wakes all consumers of a prefix in one turn, and they need the same events.
         ahead_ms = self._store.clock.ahead_ms
         asked = position, scope, limit, self.end, ahead_ms
         if asked != self._last_since[0]:
@@ -144,26 +144,26 @@ class RecentChanges:
 
 
 class ByPrefix(Generic[T]):
-    """Waiting readers, indexed by the keyspace and key prefix that they follow."""
+    """Waiting consumers, indexed by the keyspace and key prefix that they follow."""
 
     def __init__(self) -> None:
         self._waiting: dict[tuple[int, bytes], dict[T, None]] = {}  # by keyspace and prefix
         self._lengths: dict[int, int] = {}  # the number of prefixes of each length
 
-    def add(self, scope: Scope, reader: T) -> None:
-        """Add a reader."""
+    def add(self, scope: Scope, consumer: T) -> None:
+        """Add a consumer."""
         if scope[:2] not in self._waiting:
             self._waiting[scope[:2]] = {}
             size = len(scope.prefix)
             self._lengths[size] = self._lengths.get(size, 0) + 1
-        self._waiting[scope[:2]][reader] = None
+        self._waiting[scope[:2]][consumer] = None
 
-    def remove(self, scope: Scope, reader: T) -> None:
-        """Remove a reader, if it is there."""
+    def remove(self, scope: Scope, consumer: T) -> None:
+        """Remove a consumer, if it is there."""
         waiting = self._waiting.get(scope[:2])
-        if waiting is None or reader not in waiting:
+        if waiting is None or consumer not in waiting:
             return
-        del waiting[reader]
+        del waiting[consumer]
         if not waiting:
             del self._waiting[scope[:2]]
             size = len(scope.prefix)
@@ -172,16 +172,16 @@ class ByPrefix(Generic[T]):
                 del self._lengths[size]
 
     def concerned(self, changes: Sequence[Change]) -> list[T]:
-        """Return the readers that these changes may concern."""
+        """Return the consumers that these changes may concern."""
         found: dict[T, None] = {}
         for change in changes:
             kind, keyspace, key, *_ = change
             if kind in (DELETE_RANGE, SWAP) or is_move(change):
-                return [reader for waiting in self._waiting.values() for reader in waiting]
+                return [consumer for waiting in self._waiting.values() for consumer in waiting]
             for size in self._lengths:
                 if size <= len(key):
                     found.update(self._waiting.get((keyspace, key[:size]), {}))
         return list(found)
 
     def __iter__(self) -> Iterator[T]:
-        return iter([reader for waiting in self._waiting.values() for reader in waiting])
+        return iter([consumer for waiting in self._waiting.values() for consumer in waiting])

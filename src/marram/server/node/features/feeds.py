@@ -4,24 +4,25 @@ A session has one feed at a time, which continues where the last reply ended. So
 language only has to keep the position from its last reply. If its connection breaks, any server
 that has the log can continue from there.
 
-A reader is in one of two states:
+A consumer is in one of two states:
 
     behind      it reads the log with a Feed of its own: in a background thread, or on the node's
                 thread if it is close to the end of the log
     following   it has caught up, and shares the decoded end of the log (feed_tail.py)
 
 A request that waits for changes ends at its timeout, by CLIENT UNBLOCK, or with its session. A
-reply without events means that the reader has caught up, unless an initial copy has yet to begin.
-So the server keeps reading the log, a piece at a time and in turn with the other readers, until it
-finds events or the end. That can take longer than a client waits. So after its timeout, a request
-with MARK is answered after each piece, with the sequence number that the reader has yet to reach.
+reply without events means that the consumer has caught up, unless an initial copy has yet to begin.
+So the server keeps reading the log, a piece at a time and in turn with the other consumers, until
+it finds events or the end. That can take longer than a client waits. So after its timeout, a
+request with MARK is answered after each piece, with the sequence number that the consumer has yet
+to reach.
 
 An initial copy lives in its session, and would have to start over without it. So it may take any
 time, as long as the session asks for more within the age limit of snapshots. Otherwise the next
-request gets an error: a reader that is so slow would start over for ever.
+request gets an error: a consumer that is so slow would start over for ever.
 
-A store with replica_log_bytes keeps that much log for all readers. One without, such as a shared
-directory's, keeps what the connected readers have not read yet.
+A store with replica_log_bytes keeps that much log for all consumers. One without, such as a shared
+directory's, keeps what the connected consumers have not read yet.
 
 Not here: a feed's events (storage/store/read/feed.py), the command (server/control/changes.py).
 Threading: the node's thread, except for the background reads of the log.
@@ -80,7 +81,7 @@ class ChangesRequest(NamedTuple):
     limit: the maximum number of events.
     wait_ms: how long to wait for the first event; 0 for no limit, None for not at all.
     wants_mark: the reply must include the history mark of its cursor.
-    is_import: another shard asks, which imports slots. Only such a reader may slow writers down.
+    is_import: another shard asks, which imports slots. Only such a consumer may slow writers down.
     most_bytes: if positive, longer events are held back; needs `wants_mark` and a position.
     """
 
@@ -95,18 +96,18 @@ class ChangesRequest(NamedTuple):
     most_bytes: int = 0
 
 
-class _Reader:
+class _Consumer:
     """The state of one session's feed.
 
-    feed: reads the log while the reader is behind; None while it is following.
+    feed: reads the log while the consumer is behind; None while it is following.
     position: while it is following, the position up to which it has got all events.
     cursor: what the last reply gave, and what the next request should bring.
     asked_ms: when the last request came.
     deferred: the pending reply, or None.
     is_reading: a background thread is reading `feed` right now.
-    due: once the reader has read up to this batch, reply even without events; None while the
+    due: once the consumer has read up to this batch, reply even without events; None while the
         request may still wait.
-    pace: slows the writers down, if the reader is another shard that imports slots (stalls.py).
+    pace: slows the writers down, if the consumer is another shard that imports slots (stalls.py).
     """
 
     __slots__ = (
@@ -136,12 +137,12 @@ class _Reader:
         self.pace: ImportPace | None = None
 
     def read_to(self) -> int:
-        """Return the last batch that this reader has read, even during a background read."""
+        """Return the last batch that this consumer has read, even during a background read."""
         return (self.feed or self.position).sequence
 
     @property
     def is_copying(self) -> bool:
-        """Whether this reader is sending the initial copy of all keys, from a snapshot."""
+        """Whether this consumer is getting the initial copy of all keys, from a snapshot."""
         return self.feed is not None and not self.feed.position
 
 
@@ -154,21 +155,21 @@ class Feeds:
         """Called when a feed has begun, or the last one has ended. Replication sets it."""
         self._node = node
         self._upkeep = upkeep
-        self._readers: dict[Session, _Reader] = {}
+        self._consumers: dict[Session, _Consumer] = {}
         # The sessions whose last request was for a position that this server has not reached.
         self._ahead: dict[Session, Deferred] = {}
         # The sessions whose initial copy has timed out, and that have not had that error yet.
         self._lapsed: set[Session] = set()
-        # The readers with a pending reply: those that read the log, and those that have caught up.
-        self._behind: dict[_Reader, None] = {}
-        self._following: ByPrefix[_Reader] = ByPrefix()
+        # These consumers have a pending reply. They read the log, or have caught up.
+        self._behind: dict[_Consumer, None] = {}
+        self._following: ByPrefix[_Consumer] = ByPrefix()
         self._recent = RecentChanges(node.store)
         self._holds = not node.store.options.replica_log_bytes
         self._numbers = count(1)
         self._work = Work(node.env, node.loop, "marram-changes")
 
     def __len__(self) -> int:
-        return len(self._readers)
+        return len(self._consumers)
 
     @property
     def is_awaited(self) -> bool:
@@ -177,8 +178,8 @@ class Feeds:
 
     def is_copying(self, session: Session) -> bool:
         """Whether a session has begun an initial copy, and has not got its end yet."""
-        reader = self._readers.get(session)
-        return session in self._lapsed if reader is None else reader.is_copying
+        consumer = self._consumers.get(session)
+        return session in self._lapsed if consumer is None else consumer.is_copying
 
     def read(self, session: Session, request: ChangesRequest) -> Answer:
         """Return the next changes, or a Deferred that resolves when there are some or on timeout.
@@ -192,66 +193,66 @@ class Feeds:
                 f"ERR the initial copy was not read for {self._node.settings.snapshot_age_s} "
                 "seconds, so its snapshot was dropped: begin again, and do slow work after the copy"
             )
-        reader = self._readers.get(session)
+        consumer = self._consumers.get(session)
         if (
-            reader is None
-            or reader.cursor != request.after
-            or reader.request.scope != request.scope
+            consumer is None
+            or consumer.cursor != request.after
+            or consumer.request.scope != request.scope
         ):
             self.drop(session)
             if request.position is not None and not self._has_reached(request.position):
                 return self._await(session, request)
-            reader = _Reader(next(self._numbers), request, self._node.now_ms)
+            consumer = _Consumer(next(self._numbers), request, self._node.now_ms)
             if request.position is None or not self._recent.covers(request.position):
-                self._fall_behind(reader, request.position)
-            self._readers[session] = reader
+                self._fall_behind(consumer, request.position)
+            self._consumers[session] = consumer
             if request.scope.is_programs:
-                self._node.store.expiry.watches.add(reader)
+                self._node.store.expiry.watches.add(consumer)
             self._hold_log()
             self.on_change()
-        reader.request, reader.asked_ms = request, self._node.now_ms
+        consumer.request, consumer.asked_ms = request, self._node.now_ms
         if request.is_import and request.position is not None:
-            reader.pace = reader.pace or ImportPace(reader.read_to, self._node.env)
-            self._upkeep.stalls.await_import(reader.pace)
+            consumer.pace = consumer.pace or ImportPace(consumer.read_to, self._node.env)
+            self._upkeep.stalls.await_import(consumer.pace)
         # Apply `may_copy` for each request: a client that reads several shards forbids a copy in
         # mid-stream, because it would have to start over on all shards.
-        if reader.feed is not None:
-            reader.feed.set_may_copy(request.may_copy)
+        if consumer.feed is not None:
+            consumer.feed.set_may_copy(request.may_copy)
         may_wait = request.wait_ms is not None and not self.is_stopping
-        reader.due = None if may_wait else self._node.store.committed
-        deferred = reader.deferred = Deferred()
+        consumer.due = None if may_wait else self._node.store.committed
+        deferred = consumer.deferred = Deferred()
         if request.wait_ms is not None:
-            self._set_timeout(session, reader, deferred)
-        self._try_reply(reader)
+            self._set_timeout(session, consumer, deferred)
+        self._try_reply(consumer)
         return deferred.reply if deferred.done else deferred
 
     def drop(self, session: Session) -> None:
         """End a session's feed, if it has one."""
         self._ahead.pop(session, None)
         self._lapsed.discard(session)
-        reader = self._readers.pop(session, None)
-        if reader is None:
+        consumer = self._consumers.pop(session, None)
+        if consumer is None:
             return
-        reader.deferred = None
-        if reader.request.scope.is_programs:
+        consumer.deferred = None
+        if consumer.request.scope.is_programs:
             store = self._node.store
-            store.expiry.watches.discard(reader)
+            store.expiry.watches.discard(consumer)
             store.expiry.watched_until_ms = store.now_ms() + _RESUME_MS
-        self._upkeep.stalls.forget_import(reader.pace)
-        self._stop_waiting(reader)
-        if reader.feed is not None:
+        self._upkeep.stalls.forget_import(consumer.pace)
+        self._stop_waiting(consumer)
+        if consumer.feed is not None:
             # Close the feed on the worker, so that any running read finishes first.
-            self._work.do(reader.feed.close, lambda _: None)
-        if not self._readers:
+            self._work.do(consumer.feed.close, lambda _: None)
+        if not self._consumers:
             self._hold_log()
             self._recent.stop()
             self.on_change()
 
     def hurry(self, session: Session) -> None:
         """Answer a session's pending request now, because its permissions have changed."""
-        reader = self._readers.get(session)
-        if reader is not None and reader.deferred is not None:
-            self._hurry(reader)
+        consumer = self._consumers.get(session)
+        if consumer is not None and consumer.deferred is not None:
+            self._hurry(consumer)
         elif (ahead := self._ahead.get(session)) is not None and ahead.on_cancel is not None:
             ahead.on_cancel(False)
 
@@ -260,52 +261,56 @@ class Feeds:
         self.is_stopping = True
         for session in list(self._ahead):
             self.hurry(session)
-        for reader in [*self._behind, *self._following]:
-            self._hurry(reader)
+        for consumer in [*self._behind, *self._following]:
+            self._hurry(consumer)
 
     def advanced(self) -> None:
         """Answer pending requests if possible. Called after a commit, or a change of history."""
-        for reader in list(self._behind):
-            self._try_reply(reader)
+        for consumer in list(self._behind):
+            self._try_reply(consumer)
         if not self._recent.is_on:
             return
-        # Every caught-up reader with a pending reply has had all its events up to this position.
+        # Every caught-up consumer with a pending reply has had all its events up to this position.
         before = self._recent.end
         try:
             concerned = self._following.concerned(self._recent.poll())
         except (Error, OSError):
-            # Each reader now falls back to reading the log itself, and gets the error there.
+            # Each consumer now falls back to reading the log itself, and gets the error there.
             self._recent.stop()
             concerned = list(self._following)
-        for reader in concerned:
-            reader.position = before
-            self._try_reply(reader)
+        for consumer in concerned:
+            consumer.position = before
+            self._try_reply(consumer)
 
     def tick(self) -> None:
         """Call every 100 ms. Ends initial copies and imports that have lain idle for too long."""
         self.advanced()
         self._hold_log()
         age_ms = 1000 * self._node.settings.snapshot_age_s
-        for session, reader in list(self._readers.items()):
-            idle_ms = self._node.now_ms - reader.asked_ms if reader.deferred is None else 0
-            if idle_ms > age_ms and reader.is_copying:
+        for session, consumer in list(self._consumers.items()):
+            idle_ms = self._node.now_ms - consumer.asked_ms if consumer.deferred is None else 0
+            if idle_ms > age_ms and consumer.is_copying:
                 self.drop(session)
                 self._lapsed.add(session)
-            elif idle_ms > _IDLE_IMPORT_MS and reader.request.scope.slots and not reader.is_copying:
+            elif (
+                idle_ms > _IDLE_IMPORT_MS
+                and consumer.request.scope.slots
+                and not consumer.is_copying
+            ):
                 self.drop(session)
 
     # -- private -----------------------------------------------------------------------------------
 
     def _hold_log(self) -> None:
-        """Retain the log for the slowest reader without a Feed. Each Feed has its own hold."""
+        """Retain the log for the slowest consumer without a Feed. Each Feed has its own hold."""
         if not self._holds:
             return
-        # Readers with a pending reply have had all their events up to `_recent.end`.
+        # Consumers with a pending reply have had all their events up to `_recent.end`.
         waiting = set(self._following)
         positions = [
-            self._recent.end if reader in waiting else reader.position
-            for reader in self._readers.values()
-            if reader.feed is None
+            self._recent.end if consumer in waiting else consumer.position
+            for consumer in self._consumers.values()
+            if consumer.feed is None
         ]
         if positions:
             after = min(position.sequence - bool(position.part) for position in positions)
@@ -344,12 +349,12 @@ class Feeds:
         )
         return deferred
 
-    def _set_timeout(self, session: Session, reader: _Reader, deferred: Deferred) -> None:
+    def _set_timeout(self, session: Session, consumer: _Consumer, deferred: Deferred) -> None:
         """Let a pending reply end at its timeout, or by CLIENT UNBLOCK."""
 
         def over() -> None:
-            if reader.deferred is deferred:
-                self._hurry(reader)
+            if consumer.deferred is deferred:
+                self._hurry(consumer)
 
         def cancel(with_error: bool) -> None:
             if with_error:
@@ -360,107 +365,107 @@ class Feeds:
                 over()
 
         deferred.on_cancel = cancel
-        if reader.request.wait_ms:
-            timer = self._node.loop.call_later(reader.request.wait_ms / 1000, over)
+        if consumer.request.wait_ms:
+            timer = self._node.loop.call_later(consumer.request.wait_ms / 1000, over)
             deferred.on_done(lambda _: timer.cancel())
 
-    def _hurry(self, reader: _Reader) -> None:
+    def _hurry(self, consumer: _Consumer) -> None:
         """Reply now with the events there are, or with only a cursor if there are none."""
-        reader.due = self._node.store.committed
-        if reader.feed is None:
-            # The request is still pending, so no event up to `_recent.end` concerned this reader.
-            reader.position = self._recent.end
-        self._try_reply(reader)
+        consumer.due = self._node.store.committed
+        if consumer.feed is None:
+            # The request is still pending, so no event up to `_recent.end` concerned this consumer.
+            consumer.position = self._recent.end
+        self._try_reply(consumer)
 
-    def _try_reply(self, reader: _Reader) -> None:
+    def _try_reply(self, consumer: _Consumer) -> None:
         """Reply if there are events, or if the request may wait no longer."""
-        if reader.is_reading:
+        if consumer.is_reading:
             return
-        if reader.feed is None:
-            self._try_reply_following(reader)
+        if consumer.feed is None:
+            self._try_reply_following(consumer)
             return
-        feed, limit = reader.feed, reader.request.limit
-        self._behind[reader] = None
+        feed, limit = consumer.feed, consumer.request.limit
+        self._behind[consumer] = None
         if feed.position and self._node.role.behind_bytes(feed.sequence) <= _INLINE_BYTES:
             outcome = _outcome(lambda: feed.read(limit))
             if outcome or not feed.has_more():
-                self._on_read(reader, outcome)
+                self._on_read(consumer, outcome)
                 return
 
         def on_done(outcome: list[Event] | Exception) -> None:
-            reader.is_reading = False
-            self._on_read(reader, outcome)
+            consumer.is_reading = False
+            self._on_read(consumer, outcome)
 
-        reader.is_reading = True
+        consumer.is_reading = True
         self._work.do(lambda: feed.read(limit), on_done)
 
-    def _on_read(self, reader: _Reader, outcome: list[Event] | Exception) -> None:
+    def _on_read(self, consumer: _Consumer, outcome: list[Event] | Exception) -> None:
         """Handle the result of a read of the log."""
-        feed = reader.feed
-        if reader.deferred is None or feed is None:
+        feed = consumer.feed
+        if consumer.deferred is None or feed is None:
             return  # the session is gone
-        is_due = reader.due is not None and (feed.awaited or feed.has_read(reader.due))
+        is_due = consumer.due is not None and (feed.awaited or feed.has_read(consumer.due))
         if isinstance(outcome, Exception) or outcome or is_due:
             # An initial copy has no position: its cursor is valid in this session only.
-            cursor = feed.position.encode() or b"%s%d" % (_COPY, reader.number)
-            self._answer(reader, outcome, cursor, feed.mark)
+            cursor = feed.position.encode() or b"%s%d" % (_COPY, consumer.number)
+            self._answer(consumer, outcome, cursor, feed.mark)
         elif not feed.has_more():
             if feed.position:
-                self._catch_up(reader, read_feed_position(feed.position, feed.mark))
-        elif reader.due and reader.request.wants_mark and feed.position:
-            self._answer(reader, [], feed.position.encode(), feed.mark, reader.due)
+                self._catch_up(consumer, read_feed_position(feed.position, feed.mark))
+        elif consumer.due and consumer.request.wants_mark and feed.position:
+            self._answer(consumer, [], feed.position.encode(), feed.mark, consumer.due)
         else:
-            self._try_reply(reader)
+            self._try_reply(consumer)
 
-    def _catch_up(self, reader: _Reader, position: FeedPosition) -> None:
-        """Switch a reader that has caught up from its own Feed to the shared end of the log."""
+    def _catch_up(self, consumer: _Consumer, position: FeedPosition) -> None:
+        """Switch a consumer that has caught up from its own Feed to the shared end of the log."""
         if not self._recent.is_on:
             outcome = _outcome(lambda: self._recent.begin(position))
             if isinstance(outcome, Exception):
-                # The next read of the reader's own Feed reports the error.
+                # The next read of the consumer's own Feed reports the error.
                 return
         if self._recent.covers(position):
-            del self._behind[reader]
-            feed, reader.feed, reader.position = reader.feed, None, position
+            del self._behind[consumer]
+            feed, consumer.feed, consumer.position = consumer.feed, None, position
             assert feed is not None
             self._hold_log()
             feed.close()
-            self._try_reply_following(reader)
+            self._try_reply_following(consumer)
 
-    def _try_reply_following(self, reader: _Reader) -> None:
-        """_try_reply() for a reader that is following."""
-        live, (scope, limit) = self._recent, (reader.request.scope, reader.request.limit)
-        if not live.covers(reader.position):
-            # The reader's position has dropped out of the shared buffer.
-            self._fall_behind(reader, reader.position)
-            self._try_reply(reader)
+    def _try_reply_following(self, consumer: _Consumer) -> None:
+        """_try_reply() for a consumer that is following."""
+        live, (scope, limit) = self._recent, (consumer.request.scope, consumer.request.limit)
+        if not live.covers(consumer.position):
+            # The consumer's position has dropped out of the shared buffer.
+            self._fall_behind(consumer, consumer.position)
+            self._try_reply(consumer)
             return
         try:
-            events = live.since(reader.position, scope, limit)
+            events = live.since(consumer.position, scope, limit)
         except LogGone:
-            # The reader's own Feed will report the error, or begin an initial copy.
-            self._fall_behind(reader, reader.position)
-            self._try_reply(reader)
+            # The consumer's own Feed will report the error, or begin an initial copy.
+            self._fall_behind(consumer, consumer.position)
+            self._try_reply(consumer)
             return
         is_cut = len(events) == limit
-        reader.position = read_feed_position(events[-1].position) if is_cut else live.end
-        if events or reader.due is not None:
-            mark = live.batch_at(reader.position).mark
-            self._answer(reader, events, str(reader.position).encode(), mark)
+        consumer.position = read_feed_position(events[-1].position) if is_cut else live.end
+        if events or consumer.due is not None:
+            mark = live.batch_at(consumer.position).mark
+            self._answer(consumer, events, str(consumer.position).encode(), mark)
         else:
-            self._following.add(scope, reader)
+            self._following.add(scope, consumer)
 
-    def _fall_behind(self, reader: _Reader, position: FeedPosition | None) -> None:
-        """Give a reader a Feed of its own. position: None to begin with a copy of all keys."""
-        self._stop_waiting(reader)
-        request = reader.request
-        reader.feed = Feed(
+    def _fall_behind(self, consumer: _Consumer, position: FeedPosition | None) -> None:
+        """Give a consumer a Feed of its own. position: None to begin with a copy of all keys."""
+        self._stop_waiting(consumer)
+        request = consumer.request
+        consumer.feed = Feed(
             self._node.store, request.scope, position, may_copy=request.may_copy, holds=self._holds
         )
 
     def _answer(
         self,
-        reader: _Reader,
+        consumer: _Consumer,
         outcome: list[Event] | Exception,
         cursor: bytes,
         mark: str,
@@ -468,31 +473,31 @@ class Feeds:
     ) -> None:
         """Resolve the pending reply with a cursor and the events, or with the error.
 
-        due: in a progress reply without events, the batch that the reader has yet to reach.
+        due: in a progress reply without events, the batch that the consumer has yet to reach.
         """
-        self._stop_waiting(reader)
-        deferred, reader.deferred = reader.deferred, None
+        self._stop_waiting(consumer)
+        deferred, consumer.deferred = consumer.deferred, None
         if deferred is None:
             return
-        if reader.pace and (
-            isinstance(outcome, Exception) or is_last(outcome, reader.request.limit)
+        if consumer.pace and (
+            isinstance(outcome, Exception) or is_last(outcome, consumer.request.limit)
         ):
-            self._upkeep.stalls.forget_import(reader.pace)
+            self._upkeep.stalls.forget_import(consumer.pace)
         if isinstance(outcome, Exception):
-            reader.cursor = None
+            consumer.cursor = None
             self._node.settle(deferred, ErrorReply(self._node.refusal(outcome)))
             return
-        request = reader.request
+        request = consumer.request
         if request.most_bytes > 0 and request.wants_mark and request.position is not None:
             size_bytes = sum(EVENT_BYTES + len(it.key) + len(it.value or b"") for it in outcome)
             if size_bytes > request.most_bytes:
                 # The next request starts a new feed, which reads these events again.
-                reader.cursor = None
+                consumer.cursor = None
                 self._node.settle(deferred, [request.after, [], b"", self._node.store.committed])
                 return
         if request.scope.marks and not request.wants_mark and not cursor.startswith(_COPY):
             cursor = read_feed_position(cursor.decode(), mark).text.encode()
-        reader.cursor = cursor
+        consumer.cursor = cursor
         reply: list[Reply] = [cursor, to_fields(outcome)]
         if request.wants_mark:
             reply.append(mark.encode())
@@ -500,10 +505,10 @@ class Feeds:
             reply.append(due)
         self._node.settle(deferred, reply)
 
-    def _stop_waiting(self, reader: _Reader) -> None:
-        """Take a reader off the lists of pending requests."""
-        self._behind.pop(reader, None)
-        self._following.remove(reader.request.scope, reader)
+    def _stop_waiting(self, consumer: _Consumer) -> None:
+        """Take a consumer off the lists of pending requests."""
+        self._behind.pop(consumer, None)
+        self._following.remove(consumer.request.scope, consumer)
 
 
 def is_last(events: list[Event], limit: int) -> bool:

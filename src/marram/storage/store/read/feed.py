@@ -1,8 +1,8 @@
 """The change feed: every committed change of a keyspace after a position, in order, exactly once.
 
 Changes are read from the log, and only once they are committed. If the log no longer reaches back
-to a position, or the batch there was rolled back, reading raises LogGone; or, if the reader allows
-it, the feed starts over with an initial copy.
+to a position, or the batch there was rolled back, reading raises LogGone; or, if the consumer
+allows it, the feed starts over with an initial copy.
 
 An initial copy is a deletion of the whole range, and then a put for each key of one snapshot. The
 changes continue from that snapshot's position. The first snapshot is taken when the feed is made.
@@ -12,12 +12,12 @@ When a shard imports slots through a feed, a large collection is sent as a serie
 several reads. In one piece it might not fit into a message, and the importing leader would stall
 when it decodes the collection for the next edit.
 
-Rule caught-up-is-asked: an empty read does not mean that the reader has caught up. Only has_read()
-tells that. A read does a bounded amount of work, so it may find no event although more follow. And
-an initial copy yields no event until its snapshot is committed.
+Rule caught-up-is-asked: an empty read does not mean that the consumer has caught up. Only
+has_read() tells that. A read does a bounded amount of work, so it may find no event although more
+follow. And an initial copy yields no event until its snapshot is committed.
 
 Rule feed-names-its-history: two stores, or a store and its backup, may have different batches at
-the same position. So a feed has a `mark`, the checksum of the history that it has read. A reader
+the same position. So a feed has a `mark`, the checksum of the history that it has read. A consumer
 that resumes with both position and mark gets LogGone from a store with a different history. The
 mark is that of the position's own batch, so every copy that has this batch gives and accepts it.
 
@@ -25,7 +25,7 @@ Between two calls a feed holds at most one piece of the log, and during a copy t
 
 Not here: the events of a batch (coding/event.py), and waiting for more (api/embedded/watch.py,
 server/node/features/feeds.py).
-Threading: a feed belongs to one reader.
+Threading: a feed belongs to one consumer.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ _LONG_BYTES: Final = knob("store.feed.long_bytes", 8 * 1024)
 
 
 class Feed:
-    """One reader's position in the changes of a store."""
+    """One consumer's position in the changes of a store."""
 
     def __init__(
         self,
