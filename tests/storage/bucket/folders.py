@@ -38,6 +38,6 @@ def extend(store: Store, target: str) -> None:
         log = LogWriter(file, reach.headers[0], end.offset, end.offset, epoch, end.chain)
         store.history.copy(end.sequence, store.last, log)
         log.sync()
-        log.mark(store.last, store.epoch, time_ms)
+        log.write_sync_point(store.last, store.epoch, time_ms)
         log.trim()
     write_record(env, target, Record(store.last, log.chain, time_ms, reach.record.ahead_ms))

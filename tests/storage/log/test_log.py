@@ -567,7 +567,7 @@ def _taken_headers(data: bytes) -> Iterator[FrameHeader]:
 
 
 def marked_log(env: MemoryEnv | None = None) -> tuple[MemoryEnv, int, list[bytes]]:
-    """A log of three groups, each with its epoch, and a mark: (env, its end, all batches)."""
+    """A log of three groups, each with its epoch, and a sync point: (env, its end, all batches)."""
     env = env or MemoryEnv()
     env.make_dir("/db")
     log = LogWriter.create(env, "/db", HEADER, 0)
@@ -577,7 +577,7 @@ def marked_log(env: MemoryEnv | None = None) -> tuple[MemoryEnv, int, list[bytes
         log.write(b"".join(group), count, 11 + len(batches), 3 + count, 1000 + count)
         log.sync()
         batches += group
-    log.mark(16, 9, 2000)
+    log.write_sync_point(16, 9, 2000)
     log.sync()
     log.trim()
     log.close()
@@ -620,7 +620,7 @@ def test_a_mark_that_does_not_fit_what_came_before_is_corruption() -> None:
     log.write(batch_of(11), 1, 11, 4, 0)
     at = log.end
     log.chain ^= 1  # as of a writer's bug, or bytes that went bad before their checksum was taken
-    log.mark(11, 4, 0)
+    log.write_sync_point(11, 4, 0)
     log.close()
     with pytest.raises(Corruption, match="differs from what was written") as caught:
         list(LogDecoder(env.open(PATH), HEADER))
@@ -762,7 +762,7 @@ def test_the_document_s_example_is_what_is_written() -> None:
     log = LogWriter.create(env, "/db", header, 0)
     log.write(encode([put(0, b"k", b"value")]), 1, 11, 3, 1_700_000_000_005)
     log.sync()
-    log.mark(11, 3, 1_700_000_000_009)
+    log.write_sync_point(11, 3, 1_700_000_000_009)
     log.trim()
     log.close()
     text = (ROOT / "docs" / "formats" / "log.md").read_text().partition("## Example")[2]

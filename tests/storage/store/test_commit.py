@@ -481,7 +481,7 @@ def test_the_next_thread_to_take_the_log_writes_what_an_interrupted_writer_left(
         writer.group_commit.wait(1)
     log = writer.group_commit.take_log()
     assert writer.positions.last_written == writer.positions.committed == 1
-    log.mark(1, 1, 0)
+    log.write_sync_point(1, 1, 0)
     writer.group_commit.give_log()
     assert logged_keys(env) == [b"a"]
 

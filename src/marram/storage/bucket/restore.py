@@ -449,7 +449,9 @@ class _Restore:
             if purpose is Purpose.TAKE_OVER:
                 epoch = self._fence()
             log.reserve(0, 0)
-            log.mark(self._sequence, header.epoch, max(header.time_ms, self._end.time_ms))
+            log.write_sync_point(
+                self._sequence, header.epoch, max(header.time_ms, self._end.time_ms)
+            )
             log.trim()
         write_ahead(env, target, self._end.ahead_ms)
         reached = reached_by(self._end)

@@ -1,9 +1,9 @@
-"""The bytes of a segment: a short prefix, then a log (docs/formats/log.md) that ends with a mark.
+"""The bytes of a segment: a short prefix, and a log (docs/formats/log.md) with a final sync point.
 
 The log carries the segment's number, so a frame fails its checksum in any other segment. The log's
-header has the position and the history checksum at which the segment begins, and the final mark has
-those at which it ends. So segments form a chain, and one comparison of marks shows whether a
-store's history continues a segment.
+header has the position and the history checksum at which the segment begins, and the final sync
+point has those at which it ends. So segments form a chain, and one comparison of marks shows
+whether a store's history continues a segment.
 
 Not here: the objects that hold segments (archive.py).
 Threading: a Packer belongs to one thread; the functions are pure.
@@ -17,12 +17,12 @@ from typing import Final, NamedTuple
 
 from marram.errors import Corruption
 from marram.foundation.coding.checksum import crc32
-from marram.storage.log.decoder import mark_before
+from marram.storage.log.decoder import sync_point_before
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME_HEADER_SIZE,
     KIND_BATCHES,
-    KIND_MARK,
+    KIND_SYNC_POINT,
     LOG,
     LogHeader,
     pack_header,
@@ -116,7 +116,9 @@ class Packer:
         """End the segment at this time; return its bytes, which are a part of the buffer."""
         log, end = self._log, self.end
         self.end = end._replace(time_ms=time_ms)
-        log.write_frame(b"", KIND_MARK, 0, end.mark.sequence + 1, end.epoch, time_ms, log.chain)
+        log.write_frame(
+            b"", KIND_SYNC_POINT, 0, end.mark.sequence + 1, end.epoch, time_ms, log.chain
+        )
         prefix = _PREFIX.pack(log.end, end.series, end.ahead_ms, end.token)
         self._buffer[:_PREFIX_SIZE] = prefix + crc32(prefix, 0).to_bytes(4, "little")
         return memoryview(self._buffer)[: _PREFIX_SIZE + log.end]
@@ -142,8 +144,8 @@ def unpack(body: bytes, path: str) -> Iterator[Segment]:
         size, series, ahead_ms, token = _PREFIX.unpack(prefix)
         file = _Slice(body, start, size, path)
         header = unpack_header(file.read(FILE_HEADER_SIZE, 0))
-        mark = None if header is None else mark_before(file, header, size)
-        if header is None or mark is None:
+        sync_point = None if header is None else sync_point_before(file, header, size)
+        if header is None or sync_point is None:
             raise Corruption("a segment is damaged or cut short", path, at)
         scan = LogScan(file, header)
         frames = list(iter(lambda: scan.next(size), None))  # noqa: B023
@@ -154,7 +156,7 @@ def unpack(body: bytes, path: str) -> Iterator[Segment]:
             series,
             Mark(scan.epoch, scan.sequence, scan.chain),
             header.epoch,
-            mark.time_ms,
+            sync_point.time_ms,
             header.time_ms,
             ahead_ms,
             token,

@@ -10,7 +10,7 @@ cdef Py_ssize_t _READ_SIZE
 cdef Py_ssize_t _HEADER_SIZE
 cdef unsigned int _MAGIC
 cdef unsigned int _CRC32
-cdef unsigned int _MARK
+cdef unsigned int _SYNC_POINT
 cdef Py_ssize_t _CHECKED
 
 cdef class FrameDecoder:

@@ -13,7 +13,7 @@ end has its promise in LOCK, which the caller checks afterwards (store/recovery.
 * A batch is returned only if both checksums of its frame match and it continues the sequence.
 * A length is used only after its checksum matched, so memory is bounded by the largest frame that
   was really written.
-* A mark (a frame without a payload) repeats the checksum of all batches before it. A mismatch
+* A sync point (a frame without a payload) repeats the checksum of all batches before it. A mismatch
   raises Corruption.
 
 Not here: truncating a torn tail (store/recovery.py).
@@ -42,7 +42,7 @@ from marram.storage.log.format import (
     FRAME_CHECKED,
     FRAME_HEADER_SIZE,
     FRAME_MAGIC,
-    KIND_MARK,
+    KIND_SYNC_POINT,
     LOG,
     FileKind,
     FrameHeader,
@@ -68,7 +68,7 @@ _READ_SIZE = knob("log.decoder.read_size", 1024 * 1024)
 _HEADER_SIZE = FRAME_HEADER_SIZE
 _CHECKED = FRAME_CHECKED
 _MAGIC = int.from_bytes(FRAME_MAGIC, "little")
-_CRC32, _MARK = KIND_CRC32, KIND_MARK
+_CRC32, _SYNC_POINT = KIND_CRC32, KIND_SYNC_POINT
 _SEQUENCE_LIMIT = 2**63  # the exclusive upper bound of sequence numbers
 
 
@@ -328,7 +328,7 @@ class FrameDecoder:
             return False
         if self._synced > start:
             return False
-        return kind != _MARK or (self._payload_size == 0 and self._count == 0)
+        return kind != _SYNC_POINT or (self._payload_size == 0 and self._count == 0)
 
     def _load(self, offset: int, size: int, ahead: int) -> int:
         """Get the file's bytes [offset, offset + size) into the window; return their index in it.
@@ -419,7 +419,7 @@ class LogDecoder(FrameDecoder):
         # Use the last frame's time, not the maximum: a follower's clock may have gone back.
         self.time_ms = self._frame_ms
         # Keep the highest epoch. On a replica, frames keep the epoch in which the primary wrote
-        # them, so they may follow a mark with a higher epoch.
+        # them, so they may follow a sync point with a higher epoch.
         self.epoch = max(self.epoch, self._frame_epoch)
         if self._first != self.last_sequence + 1:
             raise Corruption(
@@ -479,14 +479,14 @@ class LogDecoder(FrameDecoder):
 def ends_before(file: FrameSource, header: LogHeader, following: LogHeader) -> bool:
     """Whether a log ends where `following`, the next log's header, says that it does.
 
-    This reads only the mark at the log's end. A log that was rolled back
+    This reads only the sync point at the log's end. A log that was rolled back
     (store/replica/rollback.py) may have none, and is then read whole.
     Raises Corruption, OSError.
     """
     end = following.previous_end
-    mark = mark_before(file, header, end)
-    if mark is not None:
-        sequence, chain = mark.first_sequence, mark.payload_checksum
+    sync_point = sync_point_before(file, header, end)
+    if sync_point is not None:
+        sequence, chain = sync_point.first_sequence, sync_point.payload_checksum
     else:
         decoder, sequence = FrameDecoder(file, LOG, header, limit=end), header.base_sequence + 1
         for frame, _ in decoder.frames():
@@ -501,15 +501,15 @@ def ends_before(file: FrameSource, header: LogHeader, following: LogHeader) -> b
     )
 
 
-def mark_before(file: FrameSource, header: LogHeader, end: int) -> FrameHeader | None:
-    """Return the mark frame that ends at offset `end` of a log, or None. Raises OSError."""
+def sync_point_before(file: FrameSource, header: LogHeader, end: int) -> FrameHeader | None:
+    """Return the sync point that ends at offset `end` of a log, or None. Raises OSError."""
     offset = end - FRAME_HEADER_SIZE
     if offset < FILE_HEADER_SIZE:
         return None
     data = file.read(FRAME_HEADER_SIZE, offset)
     number, owner = place_of(header, LOG)
     seed = place_seed(number, offset, owner)
-    return unpack_frame_header(data, 0, offset, seed, (KIND_MARK,))
+    return unpack_frame_header(data, 0, offset, seed, (KIND_SYNC_POINT,))
 
 
 def end_of(payload: bytes, count: int) -> int:

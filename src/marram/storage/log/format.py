@@ -56,8 +56,8 @@ _U32 = struct.Struct("<I")
 # Logs and manifests share one numbering of frame kinds. Never reuse a number; the manifest uses 3
 # and 4.
 KIND_BATCHES = 1
-# A mark is a frame without a payload. It records that everything before it has been synced.
-KIND_MARK = 2
+# A sync point is a frame without a payload. It records that everything before it has been synced.
+KIND_SYNC_POINT = 2
 
 
 class FileKind(NamedTuple):
@@ -75,11 +75,13 @@ class FileKind(NamedTuple):
     scope: bytes
 
 
-LOG = FileKind("log", b"marramLG", 1, (KIND_BATCHES, KIND_MARK), b"")
+LOG = FileKind("log", b"marramLG", 1, (KIND_BATCHES, KIND_SYNC_POINT), b"")
 
 KIND_LISTING = 3
 KIND_EDIT = 4
-MANIFEST = FileKind("manifest", b"marramMF", 1, (KIND_MARK, KIND_LISTING, KIND_EDIT), b"marramMF")
+MANIFEST = FileKind(
+    "manifest", b"marramMF", 1, (KIND_SYNC_POINT, KIND_LISTING, KIND_EDIT), b"marramMF"
+)
 """The lsm engine's manifest (engines/lsm/versions/manifest.py) is a file of frames, too."""
 
 
@@ -174,6 +176,6 @@ def unpack_frame_header(
         fields
     )
     known = kind in kinds and checksum_kind == KIND_CRC32 and zero == 0
-    if not known or synced > offset or (kind == KIND_MARK and (size or count)):
+    if not known or synced > offset or (kind == KIND_SYNC_POINT and (size or count)):
         return None
     return FrameHeader(size, kind, count, first, epoch, time_ms, synced, payload_sum)

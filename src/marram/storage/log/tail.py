@@ -82,7 +82,7 @@ class LogScan(FrameDecoder):
     def next(
         self, limit: int, room: int | None = None, ahead: int = _READ_MAX, last: int = _NO_END
     ) -> Frame | None:
-        """Return the next frame of batches, skipping marks.
+        """Return the next frame of batches, skipping sync points.
 
         Returns None at the offset `limit`, up to which the log is known to be complete. Also
         returns None, and stays before the frame, if its payload has more than `room` bytes or it

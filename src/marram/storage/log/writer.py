@@ -50,7 +50,7 @@ from marram.storage.log.format import (
     FRAME_HEADER_SIZE,
     FRAME_MAGIC,
     KIND_BATCHES,
-    KIND_MARK,
+    KIND_SYNC_POINT,
     LOG,
     FileKind,
     LogHeader,
@@ -79,7 +79,7 @@ RESERVE = 64 * 1024
 LAST_RESERVE = 24 * 1024
 
 # Besides the batches, reserve space for three frame headers: one each for the commit group in
-# flight, the open commit group, and a mark.
+# flight, the open commit group, and a sync point.
 _SPARE = 3 * FRAME_HEADER_SIZE
 _BLOCK = 4096
 
@@ -495,15 +495,15 @@ class LogWriter(FrameWriter):
         self._write_long(pieces, KIND_BATCHES, count, first, epoch, time_ms, chain)
         self.batch_epoch = epoch
 
-    def mark(self, last_sequence: int, epoch: int, time_ms: int) -> None:
-        """Write a mark: an empty frame that records how far the log has been synced.
+    def write_sync_point(self, last_sequence: int, epoch: int, time_ms: int) -> None:
+        """Write a sync point: an empty frame that records how far the log has been synced.
 
         Raises OSError.
         """
-        # Check the path on every call. A new log may be started after this mark, and must not
+        # Check the path on every call. A new log may be started after this sync point, and must not
         # follow a log whose file has been removed.
         self._check_path(time_ms)
-        self.write_frame(b"", KIND_MARK, 0, last_sequence + 1, epoch, time_ms, self.chain)
+        self.write_frame(b"", KIND_SYNC_POINT, 0, last_sequence + 1, epoch, time_ms, self.chain)
 
     def trim(self) -> None:
         """Free the unused reserved space and sync, for a log that ends here. Raises OSError."""

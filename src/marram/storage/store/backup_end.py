@@ -12,8 +12,8 @@ extended a backup's log.
     is longer, and the backup was opened        at the recorded end: a program wrote the rest
 
 Backups from before 0.7 have no `backup.end`. If such a backup was opened, its end is estimated from
-the log's mark frames. Closing a store appends a mark with the current time, so a mark is trusted
-only if it directly follows a batch or begins the log.
+the log's sync points. Closing a store appends a sync point with the current time, so a sync point
+is trusted only if it directly follows a batch or begins the log.
 
 Not here: making and restoring backups (tools/).
 Threading: any thread. A writer of the record has the directory's lock.
@@ -33,7 +33,7 @@ from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import SyncedEnd, read_close_note
-from marram.storage.log.decoder import FrameDecoder, mark_before
+from marram.storage.log.decoder import FrameDecoder, sync_point_before
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME_HEADER_SIZE,
@@ -79,7 +79,7 @@ class Point(NamedTuple):
     chain: int
     time_ms: int
     epoch: int
-    is_mark: bool
+    is_sync_point: bool
 
 
 class Reach(NamedTuple):
@@ -192,11 +192,11 @@ def reach_of(
     is_backup = is_in_series or not (headers[0].number or (was_opened and record is None))
     if not is_backup:
         record, was_opened = None, False
-    end = last = None if reads_all else _final_mark(env, directory, headers[-1])
+    end = last = None if reads_all else _final_sync_point(env, directory, headers[-1])
     if end is None or last is None or (was_opened and not _is_recorded(end, record)):
         end = last = _start_of(headers[0])
-        # The mark from the last clean close is ignored only in a scheduled backup. Any other
-        # directory may be an ordinary store, where that mark is the true end.
+        # The sync point from the last clean close is ignored only in a scheduled backup. Any other
+        # directory may be an ordinary store, where that sync point is the true end.
         closed_at = note if is_scheduled(directory) else None
         try:
             for header, decoder, frame, _ in frames_of(env, directory, headers):
@@ -241,25 +241,25 @@ def _is_of_original(
 
     The alternative is that a program appended the frame after opening the backup.
     """
-    if point.is_mark and before.is_mark:
+    if point.is_sync_point and before.is_sync_point:
         return False
     if record is None:
-        return point.is_mark and (point.log_number, point.offset) != closed_at
+        return point.is_sync_point and (point.log_number, point.offset) != closed_at
     is_earlier = point.sequence < record.sequence and point.time_ms <= record.time_ms
     return is_earlier or _is_recorded(point, record)
 
 
-def _final_mark(env: Env, directory: str, header: LogHeader) -> Point | None:
-    """Return a log's end if its last frame is a mark, else None. Only that frame is read."""
+def _final_sync_point(env: Env, directory: str, header: LogHeader) -> Point | None:
+    """Return a log's end if its last frame is a sync point, else None. Only that frame is read."""
     with closing(env.open(layout.log_path(directory, header.number))) as file:
         size = file.size()
-        mark = mark_before(file, header, size)
-    return None if mark is None else _after(mark, header, size - FRAME_HEADER_SIZE)
+        sync_point = sync_point_before(file, header, size)
+    return None if sync_point is None else _after(sync_point, header, size - FRAME_HEADER_SIZE)
 
 
 def end_of_log(env: Env, directory: str, header: LogHeader) -> Point:
     """Return the end of a log that is not being written. Raises Corruption, OSError."""
-    if (end := _final_mark(env, directory, header)) is None:
+    if (end := _final_sync_point(env, directory, header)) is None:
         end = _start_of(header)
         for _, decoder, frame, _ in frames_of(env, directory, [header]):
             end = _after(frame, header, decoder.end)
@@ -280,9 +280,9 @@ def frames_of(
 
 
 def _start_of(header: LogHeader) -> Point:
-    """Return the point before a log's first frame. Each log but the first follows a mark."""
+    """Return the point before a log's first frame. Each log but the first follows a sync point."""
     state = header.base_sequence, header.chain, header.time_ms, header.epoch
-    return Point(header.number, FILE_HEADER_SIZE, *state, is_mark=header.number > 0)
+    return Point(header.number, FILE_HEADER_SIZE, *state, is_sync_point=header.number > 0)
 
 
 def _after(frame: FrameHeader, header: LogHeader, offset: int) -> Point:

@@ -62,7 +62,8 @@ def start_first_log(
     """Write logfile.0 and then `version`, durably. With checkpoint.0, they form a complete store.
 
     epoch: the store's epoch, if that is higher than the epoch of its last batch.
-    closed_ms: for a backup, a time after its last batch. The log's header and a closing mark get
+    closed_ms: for a backup, a time after its last batch. The log's header and a closing sync point
+    get
         this timestamp.
     """
     header = header_at(origin, 0, max(epoch, origin.epoch))
@@ -72,7 +73,7 @@ def start_first_log(
     log = LogWriter.create(env, directory, header, 0, spare=0)
     with closing(log):
         if closed_ms:
-            log.mark(origin.sequence, header.epoch, closed_ms)
+            log.write_sync_point(origin.sequence, header.epoch, closed_ms)
             log.trim()
     layout.write_version(env, directory, 0)
     layout.switch_version(env, directory)

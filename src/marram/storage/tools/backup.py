@@ -6,8 +6,9 @@ copied and checked, so the backup shares no file with the store.
 
 * The target becomes a store only in the last step, so an interrupted backup is not taken for one.
 * Both directories are locked meanwhile, and a backup that is only read is not changed.
-* A backup's log ends with a mark. Every write that was acknowledged before the mark's time is in
-  the backup (rule backups-vouch). That end is then recorded beside the log (store/backup_end.py).
+* A backup's log ends with a sync point. Every write that was acknowledged before the sync point's
+  time is in the backup (rule backups-vouch). That end is then recorded beside the log
+  (store/backup_end.py).
 * A backup never fills its disk, because the store may be on the same one (check_room()).
 
 Not here: the file formats, restoring (restore.py), and periodic backups (bucket/folder.py).

@@ -103,7 +103,7 @@ class TakeoverCheck:
         self._wall_ms = self._epoch = 0
 
     def note(self, wall_ms: int, epoch: int) -> None:
-        """Take the time and the epoch of the next frame or mark. Raises InvalidArgument."""
+        """Take the time and the epoch of the next frame or sync point. Raises InvalidArgument."""
         is_takeover = epoch > self._epoch and not is_elected(epoch, self._epoch)
         if is_takeover and 0 < self._wall_ms < self._to_ms < wall_ms:
             before, after = time_text(self._wall_ms), time_text(wall_ms)
@@ -113,7 +113,7 @@ class TakeoverCheck:
                 "last state before that. If the predecessor's directory is left, restore that "
                 "instead"
             )
-        # The mark with which a successor takes over may repeat its predecessor's last time.
+        # The sync point with which a successor takes over may repeat its predecessor's last time.
         if wall_ms > self._wall_ms:
             self._wall_ms, self._epoch = wall_ms, epoch
 
@@ -209,7 +209,7 @@ def logs_to_restore(env: Env, source: str, reach: Reach, *, is_in_series: bool) 
     if end.sequence < record.sequence:
         warn(lack_of(reach))
     elif (
-        not last.is_mark
+        not last.is_sync_point
         and not reach.is_changed
         and (is_in_series or last.offset > FILE_HEADER_SIZE)
     ):
@@ -379,8 +379,8 @@ def _find_cut(
         last = frame.first_sequence + frame.batch_count - 1
         if frame.first_sequence == to.sequence + 1:
             seen.add(frame.epoch)
-        # Never cut at a mark. A program that has opened the backup may have left a mark whose time
-        # is later than that of the following batches.
+        # Never cut at a sync point. A program that has opened the backup may have left a sync point
+        # whose time is later than that of the following batches.
         if not frame.batch_count:
             continue
         if frame.time_ms > time_ms if time_ms else last > to.sequence:
@@ -431,13 +431,13 @@ def _end_at(env: Env, directory: str, cut: _Cut) -> None:
 
 
 def _begin_epoch(env: Env, directory: str, header: LogHeader, epoch: int) -> None:
-    """Append a mark that starts `epoch`. header: that of the store's last log."""
+    """Append a sync point that starts `epoch`. header: that of the store's last log."""
     file = env.open(layout.log_path(directory, header.number), write=True)
     try:
         end = end_of_log(env, directory, header)
         log = LogWriter(file, header, end.offset, end.offset, header.batch_epoch, end.chain)
         log.reserve(0, 0)
-        log.mark(end.sequence, epoch, end.time_ms)
+        log.write_sync_point(end.sequence, epoch, end.time_ms)
         log.trim()
     finally:
         file.close()

@@ -36,7 +36,7 @@ from marram.storage.log.format import (
     KIND_BATCHES,
     KIND_EDIT,
     KIND_LISTING,
-    KIND_MARK,
+    KIND_SYNC_POINT,
     LOG,
     MANIFEST,
     FileKind,
@@ -232,7 +232,7 @@ def test_a_flipped_bit_is_corruption_or_takes_nothing_but_the_last_mark() -> Non
 
     assert flips(data, 0, last_record) == {"Corruption"}
     assert flips(data, last_record, last_mark) == {"Corruption"}
-    assert flips(data, last_mark, len(data)) == {2}  # a torn mark: every record is there
+    assert flips(data, last_mark, len(data)) == {2}  # a torn sync point: every record is there
 
 
 def test_a_flipped_bit_in_a_listing_alone_is_corruption() -> None:
@@ -396,7 +396,9 @@ def test_a_record_of_a_process_that_died_before_its_sync_is_made_durable_by_resu
     Manifest.resume(env, "/db", NUMBER, loaded).close()
 
     for _, clone in crashes.clones:
-        assert state_of(load_it(clone)) in STATES[:2]  # no mark without the record it vouches for
+        assert (
+            state_of(load_it(clone)) in STATES[:2]
+        )  # no sync point without the record it vouches for
     after = load_it(env.crash_clone(0, 0))
     assert (state_of(after), after.vouched) == (STATES[1], True)
 
@@ -411,7 +413,7 @@ def test_a_torn_tail_is_cut_and_the_cut_is_logged(caplog: pytest.LogCaptureFixtu
         manifest = Manifest.resume(env, "/db", NUMBER, loaded)
 
     assert f"{PATH} @ {loaded.end}, {loaded.cut_bytes} bytes" in caplog.text
-    assert env.contents(PATH) == data  # the mark was made again
+    assert env.contents(PATH) == data  # the sync point was made again
     assert manifest.size_bytes == len(data)
 
 
@@ -574,7 +576,7 @@ def test_a_log_and_a_manifest_cannot_be_taken_for_each_other() -> None:
     for kind in (LOG, FileKind("log", LOG.magic, 1, MANIFEST.frames, LOG.scope)):
         file = env.open(PATH, write=True, create=True)
         frames = FrameWriter(file, kind, HEADER, FILE_HEADER_SIZE, HEADER.chain)
-        frames.write_frame(b"", KIND_MARK, 0, 1, ORIGIN.epoch, ORIGIN.time_ms)
+        frames.write_frame(b"", KIND_SYNC_POINT, 0, 1, ORIGIN.epoch, ORIGIN.time_ms)
         env.mutate(PATH, 0, pack_header(HEADER, MANIFEST))
         with pytest.raises(Corruption, match="listing is damaged or missing"):
             load_it(env)
@@ -640,7 +642,7 @@ EDIT = module._encode(EDITS[0], None)
         ((EDIT, KIND_EDIT, 1, 2, 4, ORIGIN.time_ms), "epoch 4, but its manifest has 3"),
         ((EDIT, KIND_EDIT, 1, 2, 3, ORIGIN.time_ms + 1), "time 1700000000001"),
         ((EDIT, KIND_LISTING, 1, 2, 3, ORIGIN.time_ms), "record 2 is of kind 3"),
-        ((b"", KIND_MARK, 0, 3, 3, ORIGIN.time_ms), "record 3 follows 1"),
+        ((b"", KIND_SYNC_POINT, 0, 3, 3, ORIGIN.time_ms), "record 3 follows 1"),
         ((b"", KIND_EDIT, 1, 2, 3, ORIGIN.time_ms), "cut short"),
         ((EDIT[:30], KIND_EDIT, 1, 2, 3, ORIGIN.time_ms), "cut short"),
         ((EDIT + b"x", KIND_EDIT, 1, 2, 3, ORIGIN.time_ms), "1 bytes after an edit"),
@@ -657,10 +659,10 @@ def test_a_frame_that_does_not_fit_is_corruption(
 
 def test_a_frame_that_does_not_vouch_for_all_before_it_is_corruption() -> None:
     edit = (EDIT, KIND_EDIT, 1, 2, 3, ORIGIN.time_ms)
-    mark = (b"", KIND_MARK, 0, 3, 3, ORIGIN.time_ms)  # without a sync between them
+    sync_point = (b"", KIND_SYNC_POINT, 0, 3, 3, ORIGIN.time_ms)  # without a sync between them
     assert outcome(lying(edit)) == 1
     with pytest.raises(Corruption, match="count of synced bytes"):
-        load_bytes(lying(edit, mark))
+        load_bytes(lying(edit, sync_point))
 
 
 def test_an_unknown_kind_of_frame_is_no_frame() -> None:

@@ -4,12 +4,12 @@ Writers go on during a switch. Their batches gather in the open commit group, an
 for durability is longer. The steps:
 
     1. sync the old log, while writers continue
-    2. take the log (group_commit.py); write a mark that ends it, and sync the rest
+    2. take the log (group_commit.py); write a sync point that ends it, and sync the rest
     3. create the new log, whose header names the old one's end
     4. give the new log to the writers
 
-If there is no room for the mark or for the new log, the old log goes on. Any other error, and any
-failed write or sync of the old log, stops the store (P4).
+If there is no room for the sync point or for the new log, the old log goes on. Any other error, and
+any failed write or sync of the old log, stops the store (P4).
 
 Not here: writing batches (group_commit.py), and logs that have ended (retention.py).
 Threading: any thread. Switches are serialized by the caller, with Generations.held().
@@ -161,7 +161,7 @@ class LogFiles:
                     group_commit.check_not_failed()
                 raise StoreFull(f"no room to save an epoch: {error}") from error
             try:
-                log.mark(positions.last_written, epoch, self._clock.now_ms())
+                log.write_sync_point(positions.last_written, epoch, self._clock.now_ms())
                 self._sync_file(log)
             except OSError as error:
                 group_commit.give_log(error=error)
@@ -182,7 +182,7 @@ class LogFiles:
         old = group_commit.take_log()
         try:
             with group_commit.lock:
-                # Reserve space for the mark that ends the old log.
+                # Reserve space for the sync point that ends the old log.
                 old.reserve(positions.open_bytes, 0)
         except BaseException:
             group_commit.give_log()
@@ -190,7 +190,7 @@ class LogFiles:
         try:
             # The old log must be completely on disk before anything is written to the new log, or
             # recovery could find a gap.
-            old.mark(positions.last_written, positions.epoch, self._clock.now_ms())
+            old.write_sync_point(positions.last_written, positions.epoch, self._clock.now_ms())
             self._sync_file(old)
         except BaseException as error:
             group_commit.give_log(error=error)
@@ -296,7 +296,7 @@ class LogFiles:
     def finish(self, time_ms: int | None) -> SyncedEnd:
         """Write and sync all batches for a clean close; return where the log ends.
 
-        time_ms: the timestamp of the final mark frame; None to write no mark.
+        time_ms: the timestamp of the final sync point; None to write no sync point.
         Raises StoreFailed.
         """
         group_commit, positions = self._group_commit, self._positions
@@ -305,7 +305,7 @@ class LogFiles:
         try:
             log.sync()
             if time_ms is not None:
-                self._mark_end(log, time_ms)
+                self._write_final_sync_point(log, time_ms)
             # If the file is busy, its unused space is cut off when the store is next opened.
             with contextlib.suppress(FileBusy):
                 log.trim()
@@ -314,9 +314,9 @@ class LogFiles:
             group_commit.check_not_failed()
         return SyncedEnd(log.number, log.end)
 
-    def _mark_end(self, log: LogWriter, time_ms: int) -> None:
+    def _write_final_sync_point(self, log: LogWriter, time_ms: int) -> None:
         try:
-            # Preallocate nothing extra, because the mark is the log's last frame.
+            # Preallocate nothing extra, because the sync point is the log's last frame.
             log.max_growth = 0
             log.reserve(0, 0)
         except OSError as error:
@@ -325,5 +325,5 @@ class LogFiles:
             if error.errno not in TRANSIENT_ERRORS:
                 raise
         else:
-            log.mark(self._positions.last, self._positions.epoch, time_ms)
+            log.write_sync_point(self._positions.last, self._positions.epoch, time_ms)
             log.sync()

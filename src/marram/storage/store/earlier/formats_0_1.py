@@ -5,7 +5,7 @@ They differ from the current ones (docs/formats/) in these points:
 * Every checksum that depends on the offset of its bytes has that offset in its seed as decimal
   text. Tables and blobs differ in nothing else, so each of their bytes stays where it was.
 * Headers of logs and manifests have 64 bytes. A log of format 2 records what it continues from in a
-  frame of kind 5 after the header; such frames also stand where the current format has marks.
+  frame of kind 5 after the header; such frames also stand where the current format has sync points.
   Format 1 has neither, and its history checksum begins with 0. A manifest's header has its history
   checksum where a log's has the length of the previous log.
 * A frame's checksum covers its own payload, and not all payloads up to there.
@@ -38,7 +38,7 @@ from marram.storage.log.format import (
     FRAME_CHECKED,
     FRAME_HEADER_SIZE,
     FRAME_MAGIC,
-    KIND_MARK,
+    KIND_SYNC_POINT,
     LOG,
     FileKind,
     LogHeader,
@@ -236,7 +236,7 @@ class Frames(_Translated):
                 if offset == _HEADER.size:
                     # Drop the first history frame, whose contents are now in the file header.
                     continue
-                kind, payload = KIND_MARK, b""
+                kind, payload = KIND_SYNC_POINT, b""
             chain = crc32(payload, chain)
             head = FRAME.pack(
                 FRAME_MAGIC,

@@ -1,8 +1,8 @@
 """Saves the batches of a deposed primary that its successor does not have.
 
 They go to a file diverged-EPOCH-FROM-TO.log. That is a log like any other (docs/formats/log.md),
-with number 0, the batches after the last common position, and a mark at the end. No store reads
-it. It shows an operator what was lost, and may be deleted.
+with number 0, the batches after the last common position, and a sync point at the end. No store
+reads it. It shows an operator what was lost, and may be deleted.
 
 If the log no longer has all those batches, their results are only in the data. Then all rows are
 saved too, as batches of PUTs, in such a file whose FROM is 0.
@@ -75,7 +75,7 @@ def _save_rows(store: Store) -> str:
                 log.reserve(len(payload))
                 log.write(payload, 1, count, newest.epoch, now_ms)
             log.sync()
-            log.mark(count, newest.epoch, now_ms)
+            log.write_sync_point(count, newest.epoch, now_ms)
     finally:
         store.release(snapshot)
     _logger.warning("all keys were saved, because the log lacks some diverged batches: %s", path)
@@ -124,7 +124,7 @@ def _save(store: Store, after: int) -> str | None:
     with _new_file(store, path, header) as log:
         history.copy(base.sequence, newest.sequence, log)
         log.sync()
-        log.mark(newest.sequence, newest.epoch, now_ms)
+        log.write_sync_point(newest.sequence, newest.epoch, now_ms)
     missing = "" if first_after == after else f" (those up to {first_after} are not in the log)"
     _logger.warning(
         "batches %d to %d %s in the history of the primary and were saved%s: %s",

@@ -4,17 +4,17 @@ A manifest begins with a *listing* of all tables, written by a flush. Each compa
 *edit*. The records are framed like those of the log; docs/formats/manifest.md has the bytes.
 
 * The listing is durable before a generation names the manifest, so a missing listing is Corruption.
-* When append() returns, the record is durable, and so is a mark after it that says so. Damage to
-  an acknowledged record is therefore Corruption, while a torn tail was never acknowledged.
+* When append() returns, the record is durable, and so is a sync point after it that says so. Damage
+  to an acknowledged record is therefore Corruption, while a torn tail was never acknowledged.
 * load() checks everything: each edit applies, and numbers and counts are in range. A record that
   load() would refuse is refused before it is written.
 * load() changes nothing. resume() makes durable what load() has read, and only after that may the
   caller remove tables that the version doesn't name.
 
 Like every log, this has one gap. If the file is cut short, or damage takes the last record together
-with its mark (both can be in one block), an older version is loaded. So the caller has to check
-that every table of the loaded version exists: the inputs of an acknowledged edit get removed, and
-are then found missing. If they are still there, the older version is just as good, because a
+with its sync point (both can be in one block), an older version is loaded. So the caller has to
+check that every table of the loaded version exists: the inputs of an acknowledged edit get removed,
+and are then found missing. If they are still there, the older version is just as good, because a
 compaction changes no answer.
 
 Not here: the framing (log/), an edit's bytes (edit.py), and the switch to a new generation.
@@ -45,7 +45,7 @@ from marram.storage.log.format import (
     FRAME_HEADER_SIZE,
     KIND_EDIT,
     KIND_LISTING,
-    KIND_MARK,
+    KIND_SYNC_POINT,
     MANIFEST,
     FrameHeader,
     LogHeader,
@@ -223,7 +223,7 @@ class Manifest:
                 env, frames, loaded.origin, loaded.version, loaded.next_table, loaded.records
             )
             if not loaded.vouched:
-                manifest._mark()
+                manifest._write_sync_point()
         finally:
             file.close()
         return manifest
@@ -234,7 +234,7 @@ class Manifest:
         return self._frames.end
 
     def append(self, record: Record) -> None:
-        """Append a record and a mark that vouches for it. Both are durable on return: two syncs.
+        """Append a record and a sync point that vouches for it, and sync each of them.
 
         Raises InvalidArgument if the record doesn't apply, and StoreFull if there is no room or no
         file descriptor for it; in both cases nothing was written. After an OSError, load() may or
@@ -248,14 +248,15 @@ class Manifest:
         payload = _encode(record, None)
         self._open_with_room(2 * FRAME_HEADER_SIZE + len(payload))
         with contextlib.closing(self._frames):
-            # _failed stays set unless both the record and its mark become durable.
+            # _failed stays set unless both the record and its sync point become durable.
             self._failed = True
             self._write(KIND_EDIT, payload)
             self._frames.sync()
             self._records += 1
-            # The mark comes after the sync, because it promises that the record is durable. It is
-            # synced too, because the caller removes the edit's inputs as soon as this returns.
-            self._mark()
+            # The sync point comes after the sync, because it promises that the record is durable.
+            # It is synced too, because the caller removes the edit's inputs as soon as this
+            # returns.
+            self._write_sync_point()
         self._failed = False
         self._version = version
         self._next_table = record.next_table
@@ -265,7 +266,7 @@ class Manifest:
         self._is_closed = True
 
     def _write(self, kind: int, payload: bytes) -> None:
-        count = 0 if kind == KIND_MARK else 1
+        count = 0 if kind == KIND_SYNC_POINT else 1
         origin = self._origin
         self._frames.write_frame(
             payload, kind, count, self._records + 1, origin.epoch, origin.time_ms
@@ -286,8 +287,8 @@ class Manifest:
                 raise
             raise StoreFull(f"no room for {size_bytes} bytes in the manifest: {error}") from error
 
-    def _mark(self) -> None:
-        self._write(KIND_MARK, b"")
+    def _write_sync_point(self) -> None:
+        self._write(KIND_SYNC_POINT, b"")
         self._frames.sync()
 
 
@@ -334,7 +335,7 @@ class _Replay:
         """
         for frame, payload in decoder.frames():
             self._check_frame(frame, decoder.end)
-            if frame.kind == KIND_MARK:
+            if frame.kind == KIND_SYNC_POINT:
                 self._vouched = True
             else:
                 self._take(frame, payload)
@@ -359,7 +360,7 @@ class _Replay:
             raise ValueError(f"record {frame.first_sequence} follows {self._records}")
         if (frame.kind == KIND_LISTING) != (self._records == 0):
             raise ValueError(f"record {frame.first_sequence} is of kind {frame.kind}")
-        if frame.batch_count != (0 if frame.kind == KIND_MARK else 1):
+        if frame.batch_count != (0 if frame.kind == KIND_SYNC_POINT else 1):
             raise ValueError(
                 f"a manifest's frame of this kind cannot have {frame.batch_count} records"
             )
@@ -383,8 +384,8 @@ class _Replay:
         self._next_table = record.next_table
         self._counts = record.counts
         self._records += 1
-        # An edit is known to be durable only once a mark follows it. The listing needs no mark,
-        # because it was synced before the file `version` named this manifest.
+        # An edit is known to be durable only once a sync point follows it. The listing needs no
+        # sync point, because it was synced before the file `version` named this manifest.
         self._vouched = frame.kind == KIND_LISTING
 
 
