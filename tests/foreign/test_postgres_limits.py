@@ -298,7 +298,7 @@ def test_upkeep_does_not_read_the_deleted_rows_that_a_long_snapshot_keeps(db, sq
                 (postgres_sql.EXPIRE, deadline, 100),
                 (postgres_sql.RAISE_OLDEST, sequence, 100),
                 (postgres_sql.TRIM, sequence, 100),
-                (postgres_sql.TRIM_MARKS, sequence),
+                (postgres_sql.TRIM_WATERMARKS, sequence),
             ):
                 psycopg.RawCursor(sql).execute(text, numbers)
             return sql.execute(query).fetchone()[0] - before

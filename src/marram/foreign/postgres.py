@@ -85,7 +85,7 @@ _UPKEEP_RETRY_NS: Final = 60 * 10**9
 _SWEEP_NS: Final = 60 * 10**9  # how often upkeep searches from the start of the indexes
 _UPKEEP_ROWS: Final = 2 * PORTION.rows
 
-_KEPT_MARKS: Final = (
+_KEPT_WATERMARKS: Final = (
     "old marks are not being removed, because their table is published and can't be altered (%s); "
     'as its owner, run ALTER TABLE "%s".marram_marks REPLICA IDENTITY FULL'
 )
@@ -125,7 +125,7 @@ class PostgresDriver(Driver):
         self._upkeep_at_ns = self._sweep_at_ns = self._identify_at_ns = 0
         # The deadline and the sequence from which upkeep searches for expired keys and old history.
         self._searched = 0, 0
-        self._marks_from = 0  # this handle has removed the marks before this sequence
+        self._watermarks_from = 0  # this handle has removed the watermarks before this sequence
 
     async def position(self) -> Position:
         (result,) = await self._pool.run((sql.POSITION, ()))
@@ -347,7 +347,7 @@ class PostgresDriver(Driver):
         # Search from the start now and then, because a restore or a slow commit may have added rows
         # before `_searched`.
         if self._now_ns() >= self._sweep_at_ns:
-            self._searched, self._marks_from = (0, 0), 0
+            self._searched, self._watermarks_from = (0, 0), 0
             self._sweep_at_ns = self._now_ns() + _SWEEP_NS
         most = bigint(_UPKEEP_ROWS)
         deadline, sequence = map(bigint, self._searched)
@@ -365,7 +365,7 @@ class PostgresDriver(Driver):
                 # that ROW_LOCK needs.
                 await self._pool.write((sql.RAISE_OLDEST, (sequence, most)))
                 await self._pool.write((sql.TRIM, (sequence, most)))
-                await self._trim_marks(next_sequence, warns)
+                await self._trim_watermarks(next_sequence, warns)
         except (ReadOnly, ServerError, StoreFull) as error:
             self._upkeep_at_ns = self._now_ns() + _UPKEEP_RETRY_NS
             if warns:
@@ -374,21 +374,21 @@ class PostgresDriver(Driver):
             if has_expired or has_old:
                 self._upkeep_at_ns = 0  # there may be more
 
-    async def _trim_marks(self, sequence: int, warns: bool) -> None:
-        """Remove the old marks. If their table is published, give it a replica identity."""
+    async def _trim_watermarks(self, sequence: int, warns: bool) -> None:
+        """Remove the old watermarks. If their table is published, give it a replica identity."""
         if self._now_ns() < self._identify_at_ns:
             return
-        trim = sql.TRIM_MARKS, [bigint(self._marks_from)]
+        trim = sql.TRIM_WATERMARKS, [bigint(self._watermarks_from)]
         try:
             await self._pool.write(trim)
-            self._marks_from = sequence
+            self._watermarks_from = sequence
         except NoIdentity:
             try:
-                await self._pool.write((sql.BRIEF_LOCKS, ()), (sql.IDENTIFY_MARKS, ()), trim)
+                await self._pool.write((sql.BRIEF_LOCKS, ()), (sql.IDENTIFY_WATERMARKS, ()), trim)
             except ServerError as error:
                 self._identify_at_ns = self._now_ns() + _UPKEEP_RETRY_NS
                 if warns:
-                    _logger.warning(_KEPT_MARKS, error, self._pool.target.schema)
+                    _logger.warning(_KEPT_WATERMARKS, error, self._pool.target.schema)
 
 
 def _with_head(result: PGresult | list[Any], at: At) -> tuple[_Head, list[Any]]:

@@ -206,20 +206,20 @@ class Connection:
         checks: statements that come first, and may fail the transaction.
         Raises as run().
         """
-        has_marks = self._layout > 1 and not self.is_distributed
+        has_watermarks = self._layout > 1 and not self.is_distributed
         split = [script.sent_ahead(change, number) for number, change in enumerate(changes)]
         ahead = [*self._begin, *(storing for storing, (_, uses) in split if uses)]
-        answers = await self._send([*ahead, (sql.IS_WEAK, ())] if has_marks else ahead)
-        is_weak = has_marks and bool(answers[-1].ntuples)
+        answers = await self._send([*ahead, (sql.IS_WEAK, ())] if has_watermarks else ahead)
+        is_weak = has_watermarks and bool(answers[-1].ntuples)
         before, after = script.around_changes(
             self._target.schema, self._layout, is_distributed=self.is_distributed, is_weak=is_weak
         )
         start = len(checks) + len(before)
         stop = start + len(changes)
         lines = [*map(script.with_numbers, checks), *before, *(line for _, line in split), *after]
-        commits = _Commits(stop + 1 if has_marks else stop, stop + after.index(("COMMIT", ())))
+        commits = _Commits(stop + 1 if has_watermarks else stop, stop + after.index(("COMMIT", ())))
         results = await self._send_script(lines, commits)
-        if has_marks and not is_weak:
+        if has_watermarks and not is_weak:
             wrote, _, marked = results[stop : stop + 3]
             if wrote.ntuples and not marked.command_tuples:
                 try:

@@ -4,14 +4,15 @@ A commit takes two round trips. The first sends its parameters, and the second i
 
     BEGIN  the parameters  IS_WEAK
     LOCK  START  BEGIN_EPOCH  the changes  WROTE  COMMIT    visible, and the lock is free
-    MARK  COMMIT                                            waits for the disk and standbys
+    RAISE_WATERMARK  COMMIT                                 waits for the disk and standbys
     NOTIFY
 
 A weak session (postgres_sql.py) waits for less, so its script marks before it frees the lock:
 
-    LOCK  START  BEGIN_EPOCH  WAIT_IF_UNMARKED  the changes  MARK  COMMIT  NOTIFY
+    LOCK  START  BEGIN_EPOCH  WAIT_IF_UNMARKED  the changes  RAISE_WATERMARK  COMMIT  NOTIFY
 
-A store of layout 1 has neither marks nor epochs. There the first COMMIT waits, and holds the lock.
+A store of layout 1 has neither watermarks nor epochs. There the first COMMIT waits, and holds the
+lock.
 
 Rule no-lock-while-receiving: the server never waits for a client while it holds a lock that writers
 need. A script is one message of the simple query protocol, which the server reads whole before it
@@ -49,9 +50,9 @@ _TABLE: Final = re.compile(r'(?<!")\bmarram_(head|keys|history|marks|epochs)\b')
 _PARAMETER: Final = re.compile(r"\$(\d+)::(\w+(?:\[\])?)")
 _IN_LAYOUT_1: Final = {
     sql.AWAIT: "SELECT $1::bytea, $2::bytea WHERE false",
-    sql.TRIM_MARKS: "SELECT $1::bigint WHERE false",
+    sql.TRIM_WATERMARKS: "SELECT $1::bigint WHERE false",
     sql.THEN_FLUSH: "false THEN 0",
-    sql.MARKED: "(SELECT max(sequence) FROM marram_history)",
+    sql.WATERMARK: "(SELECT max(sequence) FROM marram_history)",
     sql.EPOCHS: "FROM (SELECT 0::bigint AS step, 1::bigint AS first) AS one",
 }
 """Replacements for the SQL that needs layout 2.
@@ -87,9 +88,9 @@ def around_changes(
         return _lines(sql.LOCK, sql.START), [*_lines("COMMIT"), notify]
     if is_weak:
         before = _lines(sql.LOCK, sql.START, sql.BEGIN_EPOCH, sql.WAIT_IF_UNMARKED)
-        return before, [*_lines(sql.MARK, "COMMIT"), notify]
+        return before, [*_lines(sql.RAISE_WATERMARK, "COMMIT"), notify]
     before = _lines(sql.LOCK_UNSYNCED, sql.START, sql.BEGIN_EPOCH)
-    return before, [*_lines(sql.WROTE, "COMMIT AND CHAIN", sql.MARK, "COMMIT"), notify]
+    return before, [*_lines(sql.WROTE, "COMMIT AND CHAIN", sql.RAISE_WATERMARK, "COMMIT"), notify]
 
 
 def with_numbers(statement: Statement) -> Line:

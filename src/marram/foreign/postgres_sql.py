@@ -9,10 +9,11 @@ until it ends. Sequences therefore become visible in order, and its later statem
 commit, see every earlier commit.
 
 Rule durable-before-shown: in layout 2 that transaction does not wait for the disk, so that writers
-share syncs. After releasing the lock, the writer runs MARK, which inserts the newest sequence into
-marram_marks and does wait for the disk. The server's WAL is sequential, and a mark becomes visible
-only after its sync; so every commit up to the highest visible mark is durable. A read that may have
-seen a later commit waits for a sync too: it includes _awaiting(), or is followed by AWAIT.
+share syncs. After releasing the lock, the writer runs RAISE_WATERMARK, which inserts the newest
+sequence into marram_marks and does wait for the disk. The server's WAL is sequential, and a
+watermark becomes visible only after its sync; so every commit up to the highest visible watermark
+is durable. A read that may have seen a later commit waits for a sync too: it includes _awaiting(),
+or is followed by AWAIT.
 
 A session is weak if its synchronous_commit skips the disk or the synchronous standbys. Its own
 commits wait only as it asks, and it marks them before it frees the lock. So a commit that is not
@@ -91,10 +92,10 @@ CREATE TABLE IF NOT EXISTS marram_head (
 INSERT_HEAD: Final = (
     "INSERT INTO marram_head VALUES (1, 0, $1::bigint, 1, 3600) ON CONFLICT DO NOTHING"
 )
-IDENTIFY_MARKS: Final = "ALTER TABLE marram_marks REPLICA IDENTITY FULL"
+IDENTIFY_WATERMARKS: Final = "ALTER TABLE marram_marks REPLICA IDENTITY FULL"
 """Gives marram_marks the replica identity that DELETE needs if the table is published.
 
-The table can't have a primary key, because two writers may insert the same mark.
+The table can't have a primary key, because two writers may insert the same watermark.
 """
 NO_IDENTITY: Final = "55000"
 """The SQLSTATE of a DELETE without a replica identity, which stores created by 0.4 lack."""
@@ -133,7 +134,7 @@ CREATE INDEX IF NOT EXISTS marram_history_sequence ON marram_history (sequence A
     ),
     (
         "CREATE TABLE marram_marks (sequence bigint NOT NULL)",
-        IDENTIFY_MARKS,
+        IDENTIFY_WATERMARKS,
         "CREATE INDEX marram_marks_sequence ON marram_marks (sequence)",
         f"INSERT INTO marram_marks SELECT {_NEWEST}",
         """
@@ -191,7 +192,7 @@ _IN_RANGE: Final = "key >= $1::bytea AND key < $2::bytea"
 _RECENT_KEY: Final = "(key || ''::bytea)"
 _RECENT_IN_RANGE: Final = f"{_RECENT_KEY} >= $1::bytea AND {_RECENT_KEY} < $2::bytea"
 
-MARKED: Final = "(SELECT coalesce(max(sequence), 0) FROM marram_marks)"
+WATERMARK: Final = "(SELECT coalesce(max(sequence), 0) FROM marram_marks)"
 """The sequence up to which all commits are known to be durable."""
 EPOCHS: Final = "FROM marram_epochs"
 _LEVEL: Final = "current_setting('synchronous_commit')"
@@ -203,7 +204,7 @@ _FLUSH: Final = f"pg_logical_emit_message(true, 'marram', left({_WAIT_FULLY}, 0)
 THEN_FLUSH: Final = f"NOT pg_is_in_recovery() THEN {_FLUSH}"
 
 
-def _awaiting(sequence: str, marked: str = MARKED) -> str:
+def _awaiting(sequence: str, marked: str = WATERMARK) -> str:
     """Return a column that makes the transaction wait for a sync if `sequence` is not marked."""
     return f"CASE WHEN {sequence} > {marked} AND {THEN_FLUSH} END"
 
@@ -240,7 +241,7 @@ def _head(*, awaits: bool) -> str:
     """
     return f"""(SELECT concat_ws(' ', {_epoch_of("sequence")}, sequence, made_ms, oldest, marked,
             {_awaiting("sequence", "marked") if awaits else "NULL"})
-        FROM marram_head, (SELECT sequence, made_ms, {MARKED} AS marked FROM marram_history
+        FROM marram_head, (SELECT sequence, made_ms, {WATERMARK} AS marked FROM marram_history
             ORDER BY sequence DESC LIMIT 1) AS last WHERE id = 1)::bytea"""
 
 
@@ -303,9 +304,9 @@ COUNT_AT: Final = _with_head(
 )
 """One row, whose value is the number of keys that a range had at the sequence $3."""
 CHANGES: Final = f"""WITH
-    part AS (SELECT epoch, oldest, {_NEWEST} AS newest, {MARKED} AS marked,
+    part AS (SELECT epoch, oldest, {_NEWEST} AS newest, {WATERMARK} AS marked,
         coalesce((SELECT sequence FROM marram_history
-            WHERE sequence > $3::bigint AND sequence <= {MARKED}
+            WHERE sequence > $3::bigint AND sequence <= {WATERMARK}
             ORDER BY sequence LIMIT 1 OFFSET 1000), {_NEWEST}) AS last
         {_HEAD}),
     found AS (SELECT made.sequence, made.key, made.is_delete,
@@ -327,7 +328,8 @@ CHANGES: Final = f"""WITH
 Each row begins with the oldest sequence, whether later commits exist, and the position up to which
 the commits were examined and are durable. Without changes there is one row, whose key is NULL. Its
 sequence is NULL too, and a search for the epoch of that would read all epochs at every poll.
-Rows above the mark don't count towards the 1,000, because the next read can't begin after them.
+Rows above the watermark don't count towards the 1,000, because the next read can't begin after
+them.
 
 The history stores only replaced values. So the value of a put comes from the history row of the
 key's next change, or from marram_keys if the key has not changed again.
@@ -338,7 +340,8 @@ STILL_MADE: Final = """SELECT made_ms = $2::bigint FROM marram_history
 
 # -- durability and epochs -------------------------------------------------------------------------
 
-MARK: Final = f"""INSERT INTO marram_marks SELECT * FROM {_NEWEST} AS last WHERE sequence > {MARKED}
+RAISE_WATERMARK: Final = f"""INSERT INTO marram_marks
+    SELECT * FROM {_NEWEST} AS last WHERE sequence > {WATERMARK}
     RETURNING set_config('client_min_messages', 'warning', true)"""
 """Mark the newest commit, unless it is marked already.
 
@@ -347,8 +350,8 @@ the first COMMIT.
 """
 IS_WEAK: Final = f"""SELECT WHERE {_LEVEL} = 'off'
     OR {_LEVEL} = 'local' AND current_setting('synchronous_standby_names') <> ''"""
-WAIT_IF_UNMARKED: Final = f"SELECT {_WAIT_FULLY} WHERE {_NEWEST} > {MARKED}"
-"""Make a weak session wait if its mark is going to cover another session's commit."""
+WAIT_IF_UNMARKED: Final = f"SELECT {_WAIT_FULLY} WHERE {_NEWEST} > {WATERMARK}"
+"""Make a weak session wait if its watermark is going to cover another session's commit."""
 WROTE: Final = "SELECT WHERE txid_current_if_assigned() IS NOT NULL"
 FLUSH: Final = f"SELECT {_FLUSH}"
 """Make the transaction wait for a sync.
@@ -359,7 +362,7 @@ waited for less: it may have remote_write, or be a weak session of release 0.10.
 MAY_FLUSH: Final = f"{FLUSH} WHERE false"
 """Fails unless the server has pg_logical_emit_message(), and the role may call it."""
 AWAIT: Final = f"""SELECT {_FLUSH} WHERE NOT pg_is_in_recovery() AND EXISTS
-    (SELECT 1 FROM marram_history WHERE sequence > {MARKED} AND {_RECENT_IN_RANGE})"""
+    (SELECT 1 FROM marram_history WHERE sequence > {WATERMARK} AND {_RECENT_IN_RANGE})"""
 """Make this transaction wait for a sync, if a commit that is not marked has changed the range."""
 SYNC: Final = f"{FLUSH} WHERE NOT pg_is_in_recovery()"
 BEGIN_EPOCH: Final = f"""WITH begun AS (SELECT step + 1 + (random() * 65535)::bigint AS new
@@ -707,8 +710,8 @@ TRIM: Final = f"""DELETE FROM marram_history WHERE ctid = ANY(ARRAY(
 Rows are selected by ctid. With a join, the planner might scan a whole commit or the whole history
 for each row.
 """
-TRIM_MARKS: Final = f"""DELETE FROM marram_marks WHERE sequence >= $1::bigint
-    AND sequence < {MARKED}
+TRIM_WATERMARKS: Final = f"""DELETE FROM marram_marks WHERE sequence >= $1::bigint
+    AND sequence < {WATERMARK}
     AND sequence < (SELECT min(sequence) FROM marram_history WHERE sequence >= $1::bigint)"""
 
 # -- parameters, in PostgreSQL's binary format -----------------------------------------------------
