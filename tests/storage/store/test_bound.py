@@ -10,7 +10,7 @@ import pytest
 import marram
 from marram.errors import OutcomeUnknown, StoreFailed
 from marram.foundation.coding.batch import put_of
-from marram.foundation.native.marks import Marks
+from marram.foundation.native.key_hashes import KeyHashes
 from marram.storage.store.commit.uncommitted import ReplicatingKeys
 from tests.crash.history import VARIANTS, options_of
 from tests.simulated.disk import MemoryEnv
@@ -76,9 +76,9 @@ def test_held_keys_are_those_of_a_plain_search() -> None:
                 keys = {b"%d" % rng.randrange(6) for _ in range(rng.randrange(4))}
                 group = (last, keys, rng.random() < 0.1)
                 groups.append(group)
-                marks = Marks()
-                marks.add_all(keys)
-                held.add(last, marks, group[2])
+                hashes = KeyHashes()
+                hashes.add_all(keys)
+                held.add(last, hashes, group[2])
             else:
                 settled = max(settled, rng.randrange(last + 1))
                 is_empty = held.forget(settled)

@@ -5,25 +5,25 @@ pure-Python fallback, which runs otherwise. The fallback is short and documents 
 read it first. Importers never need to know which of the two they got, and tests/foundation/native
 holds both to the same contract.
 
-    guard.py     the store's reentrant lock
-    brief.py     a guard that refuses a thread which would wait for ever
-    gate.py      where a thread sleeps until it is woken; a mutex
-    fork_mark.py a mark that is set in the child of every fork
-    stack.py     whether a call has room below the recursion limit
-    marks.py     a set of key hashes, which records the keys that were written
-    requests.py  parsing many RESP commands at once
-    bulks.py     encoding many RESP bulk strings at once
-    digits.py    formatting integers and stream ids
-    json_text.py reading and writing many small JSON texts
-    rdb_items.py writing the members of a collection in RDB encoding
-    sockets.py   non-blocking reads and writes on sockets
-    pages.py     reading from the page cache without blocking; prefetch and write-back
-    packed.py    the memory engine's ordered map
-    elements.py  the storage of hashes, sets and sorted sets
-    queue.py     the storage of lists
-    entries.py   the storage of streams
-    lua.py       the Lua interpreter that runs scripts
-    freeing.py   freeing large objects in slices; it is compiled as it is, and has no .pyx
+    guard.py      the store's reentrant lock
+    brief.py      a guard that refuses a thread which would wait for ever
+    gate.py       where a thread sleeps until it is woken; a mutex
+    fork_mark.py  a mark that is set in the child of every fork
+    stack.py      whether a call has room below the recursion limit
+    key_hashes.py a set of key hashes, which records the keys that were written
+    requests.py   parsing many RESP commands at once
+    bulks.py      encoding many RESP bulk strings at once
+    digits.py     formatting integers and stream ids
+    json_text.py  reading and writing many small JSON texts
+    rdb_items.py  writing the members of a collection in RDB encoding
+    sockets.py    non-blocking reads and writes on sockets
+    pages.py      reading from the page cache without blocking; prefetch and write-back
+    packed.py     the memory engine's ordered map
+    elements.py   the storage of hashes, sets and sorted sets
+    queue.py      the storage of lists
+    entries.py    the storage of streams
+    lua.py        the Lua interpreter that runs scripts
+    freeing.py    freeing large objects in slices; it is compiled as it is, and has no .pyx
 
 Five of the .pyx files are built from parts. Each part is a .pxd of inline C, without a fallback:
 

@@ -3,7 +3,7 @@ from libc.stdint cimport int64_t
 
 from marram.foundation.coding.batch cimport Batch, FramedPuts, Puts
 from marram.foundation.coding.raw cimport first_of
-from marram.foundation.native.marks cimport Marks
+from marram.foundation.native.key_hashes cimport KeyHashes
 
 cdef Py_ssize_t _SHARED_BYTES
 cdef int _SPAN_BITS
@@ -27,14 +27,14 @@ cdef class Group:
     cdef public list frames
     cdef public Py_ssize_t written
     cdef public Py_ssize_t size_bytes
-    cdef public Marks keys
+    cdef public KeyHashes keys
     cdef public bint everything
 
     @cython.locals(frame=Pending)
     cpdef Pending frame_for(self, int64_t first, int64_t epoch, int64_t time_ms)
 
     @cython.locals(
-        keys=Marks, before=Py_ssize_t, puts=Puts, rows=FramedPuts, is_wide=bint, change=tuple,
+        keys=KeyHashes, before=Py_ssize_t, puts=Puts, rows=FramedPuts, is_wide=bint, change=tuple,
         count=Py_ssize_t,
     )
     cpdef bint mark(self, Batch batch, bint is_part) except -1

@@ -15,7 +15,7 @@ from typing import Final
 from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Batch, FramedPuts, Puts
 from marram.foundation.knobs import knob
-from marram.foundation.native.marks import Marks
+from marram.foundation.native.key_hashes import KeyHashes
 from marram.storage.log.format import FRAME_HEADER_SIZE, SPAN_BITS
 
 if False:  # seen by the compiler only; see foundation/interpreted.py
@@ -94,7 +94,7 @@ class Group:
     frames: list[Pending]
     written: int
     size_bytes: int
-    keys: Marks
+    keys: KeyHashes
     everything: bool
 
     def frame_for(self, first: int, epoch: int, time_ms: int) -> Pending:
@@ -179,5 +179,5 @@ def new_group(last: int) -> Group:
     group = Group.__new__(Group)
     group.first, group.last = last + 1, last
     group.written, group.size_bytes, group.everything = 0, 0, False
-    group.frames, group.keys = [], Marks()
+    group.frames, group.keys = [], KeyHashes()
     return group

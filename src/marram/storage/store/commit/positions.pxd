@@ -3,7 +3,7 @@ from libc.stdint cimport int64_t
 
 from marram.foundation.coding.batch cimport join
 from marram.foundation.coding.batch cimport Batch, Single
-from marram.foundation.native.marks cimport Marks
+from marram.foundation.native.key_hashes cimport KeyHashes
 from marram.storage.log.writer cimport LogWriter
 from marram.storage.store.commit.group cimport Group, Pending, Unit, new_group
 

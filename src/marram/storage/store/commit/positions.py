@@ -32,7 +32,7 @@ Threading: changed under the store's lock. The numbers and committed_at() are re
 from __future__ import annotations
 
 from marram.foundation.coding.batch import Batch, Single, join
-from marram.foundation.native.marks import Marks
+from marram.foundation.native.key_hashes import KeyHashes
 from marram.storage.log.tail import Frame
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.commit.group import OWN_TIME, Group, Point, Unit, new_group
@@ -98,7 +98,7 @@ class LogPositions:
         if not is_committed and last:
             self.committed = self.bound = last - 1
             self._replicating = ReplicatingKeys()
-            self._replicating.add(last, Marks(), True)
+            self._replicating.add(last, KeyHashes(), True)
 
     # -- into the open group ---------------------------------------------------------------------
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from marram.foundation.knobs import knob
-from marram.foundation.native.marks import Marks
+from marram.foundation.native.key_hashes import KeyHashes
 from marram.storage.store.commit.group import Pending
 from marram.storage.store.commit.stuck import StuckWrites
 
@@ -46,7 +46,7 @@ class ReplicatingKeys:
                 self._kept_bytes += frame.size_bytes
                 self.frames.append(frame)
 
-    def add(self, last: int, keys: Marks, everything: bool) -> None:
+    def add(self, last: int, keys: KeyHashes, everything: bool) -> None:
         """Add the newest group, which ends at position `last`."""
         numbers = keys.numbers()
         self._positions.update(dict.fromkeys(numbers, last))

@@ -1,5 +1,5 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-# The compiled form of marks.py, which documents it.
+# The compiled form of key_hashes.py, which documents it.
 #
 # An open-addressing hash table that is at least half empty. Each call holds the GIL throughout, so
 # has() on another thread sees the table either before a change or after it.
@@ -28,7 +28,7 @@ cdef inline uint64_t _number_of(bytes key) noexcept:
     return number if number else 1
 
 
-cdef class Marks:
+cdef class KeyHashes:
     def __dealloc__(self):
         PyMem_Free(self._slots)
 
@@ -60,7 +60,7 @@ cdef class Marks:
     cpdef bint has(self, bytes key) noexcept:
         return self._count > 0 and _slot_of(self._slots, self._room, _number_of(key))[0] != 0
 
-    cpdef join(self, Marks others):
+    cpdef join(self, KeyHashes others):
         cdef Py_ssize_t at
         for at in range(others._room):
             if others._slots[at]:

@@ -1,7 +1,7 @@
 from libc.stdint cimport uint64_t
 
 
-cdef class Marks:
+cdef class KeyHashes:
     cdef uint64_t* _slots
     cdef Py_ssize_t _room
     cdef Py_ssize_t _count
@@ -12,7 +12,7 @@ cdef class Marks:
         self, const unsigned char* data, const unsigned long long* places, Py_ssize_t count
     )
     cpdef bint has(self, bytes key) noexcept
-    cpdef join(self, Marks others)
+    cpdef join(self, KeyHashes others)
     cpdef list numbers(self)
 
     cdef int _add(self, uint64_t number) except -1

@@ -1,4 +1,4 @@
-"""A set of marked keys that may store only their hashes.
+"""A set of keys that may store only their hashes.
 
 has() is true for every key that was added. For another key it is true only if two 64-bit hashes
 collide, which a client cannot provoke. Callers must use it so that a false positive costs only
@@ -20,8 +20,8 @@ _SIZES = struct.Struct("<II")
 _HAS_DEADLINE = 1 << 63
 
 
-class Marks(set[bytes]):
-    """The marked keys; len() is their number."""
+class KeyHashes(set[bytes]):
+    """The keys that were added; len() is their number."""
 
     __slots__ = ()
 
