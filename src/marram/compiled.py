@@ -106,7 +106,7 @@ MODULES: Final = (
     "marram.foundation.native.digits",
     "marram.foundation.native.elements",
     "marram.foundation.native.entries",
-    "marram.foundation.native.fork_mark",
+    "marram.foundation.native.fork_flag",
     "marram.foundation.native.freeing",
     "marram.foundation.native.gate",
     "marram.foundation.native.guard",

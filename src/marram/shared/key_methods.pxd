@@ -2,11 +2,11 @@ cimport cython
 
 from marram.api.client.owner_calls cimport OwnerCalls
 from marram.api.embedded.key_methods cimport KeyMethods
-from marram.foundation.native.fork_mark cimport ForkMark
+from marram.foundation.native.fork_flag cimport ForkFlag
 from marram.storage.engines.memory.engine cimport MemoryEngine
 from marram.storage.engines.memory.space cimport Space
 
-cdef ForkMark _fork
+cdef ForkFlag _fork
 cdef set _open_blocks
 
 

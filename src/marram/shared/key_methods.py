@@ -21,7 +21,7 @@ from marram.api.handles.conditional import Outcome, Values
 from marram.errors import Closed
 from marram.foundation.arguments import LOCK_WAIT_S, Columns, Duration, lock_wait_ms
 from marram.foundation.coding.position import Position
-from marram.foundation.native.fork_mark import mark
+from marram.foundation.native.fork_flag import forked
 from marram.shared.waits import patience_s
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
@@ -43,7 +43,7 @@ else:
 T = TypeVar("T")
 
 # HOT: compiled, these two aliases are C variables, which need no lookup by name.
-_fork = mark
+_fork = forked
 _open_blocks = OPEN
 
 

@@ -3,14 +3,14 @@ from libc.stdint cimport int64_t
 
 from marram.foundation.coding.batch cimport delete_of, put_of
 from marram.foundation.arguments cimport check_key, check_value, to_bytes
-from marram.foundation.native.fork_mark cimport ForkMark
+from marram.foundation.native.fork_flag cimport ForkFlag
 from marram.foundation.native.stack cimport check_stack
 from marram.storage.store.commit.positions cimport LogPositions
 from marram.storage.store.write.writer cimport Writer
 from marram.storage.engines.memory.engine cimport MemoryEngine
 from marram.storage.engines.memory.space cimport Space
 
-cdef ForkMark _fork
+cdef ForkFlag _fork
 cdef set _open_blocks
 
 

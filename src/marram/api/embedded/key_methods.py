@@ -38,7 +38,7 @@ from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
 from marram.foundation.env.resource import Resource
-from marram.foundation.native.fork_mark import mark
+from marram.foundation.native.fork_flag import forked
 from marram.foundation.native.stack import check_stack
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
@@ -49,7 +49,7 @@ from marram.storage.store.write.writer import Writer
 T = TypeVar("T")
 
 # HOT: when compiled, these two aliases are C variables, which need no lookup.
-_fork = mark
+_fork = forked
 _open_blocks = OPEN
 
 Wait = Callable[[int], None]

@@ -8,7 +8,7 @@ holds both to the same contract.
     guard.py      the store's reentrant lock
     brief.py      a guard that refuses a thread which would wait for ever
     gate.py       where a thread sleeps until it is woken; a mutex
-    fork_mark.py  a mark that is set in the child of every fork
+    fork_flag.py  a flag that is set in the child of every fork
     stack.py      whether a call has room below the recursion limit
     key_hashes.py a set of key hashes, which records the keys that were written
     requests.py   parsing many RESP commands at once

@@ -15,8 +15,8 @@ from cpython.pythread cimport (
     PyThread_get_thread_ident, PyThread_release_lock, PyThread_type_lock,
 )
 
-from marram.foundation.native.fork_mark cimport ForkMark
-from marram.foundation.native.fork_mark import mark
+from marram.foundation.native.fork_flag cimport ForkFlag
+from marram.foundation.native.fork_flag import forked
 from marram.foundation.native.stack cimport check_frames
 
 cdef extern from "Python.h":
@@ -28,7 +28,7 @@ cdef enum:
     _PATIENCE = 4  # how often a thread is woken in vain before the guard is handed to it
     _EXIT_FRAMES = 4  # compiled code needs more of the recursion limit for __exit__ than __enter__
 
-cdef ForkMark _fork = mark
+cdef ForkFlag _fork = forked
 
 
 cdef class Guard:

@@ -1,4 +1,4 @@
-# The compiled form of fork_mark.py, which documents it.
+# The compiled form of fork_flag.py, which documents it.
 
 cimport cython
 
@@ -7,7 +7,7 @@ cdef extern from "<pthread.h>":
 
 
 @cython.final
-cdef class ForkMark:
+cdef class ForkFlag:
     def __init__(self):
         self.handler = self.clear
 
@@ -22,13 +22,13 @@ cdef class ForkMark:
         self.is_set = False
 
 
-cdef ForkMark _mark = ForkMark()
-mark = _mark
+cdef ForkFlag _forked = ForkFlag()
+forked = _forked
 
 
 cdef void _set_in_child() noexcept nogil:
     # The thread that forks may not have the GIL, so nothing else can be done here.
-    _mark.is_set = True
+    _forked.is_set = True
 
 
 if pthread_atfork(NULL, NULL, _set_in_child):

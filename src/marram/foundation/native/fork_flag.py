@@ -1,4 +1,4 @@
-"""A mark that is set in the child of every fork, also of one that runs none of Python's hooks.
+"""A flag that is set in the child of every fork, also of one that runs none of Python's hooks.
 
 Compiled, a handler of pthread_atfork() sets it, and reading it costs one load from memory. The
 fallback compares process ids, which on Linux is a system call.
@@ -14,8 +14,8 @@ from os import getpid  # noqa: TID251 - env is built on this
 from typing import Final
 
 
-class ForkMark:
-    """The class of `mark`. handler: called by notice(); it must finish by calling clear()."""
+class ForkFlag:
+    """The class of `forked`. handler: called by notice(); it must finish by calling clear()."""
 
     __slots__ = ("_pid", "handler")
 
@@ -29,17 +29,17 @@ class ForkMark:
         return self._pid != getpid()
 
     def notice(self) -> None:
-        """Call the handler if the mark is set."""
+        """Call the handler if the flag is set."""
         if self._pid != getpid():
             self.handler()
 
     def set(self) -> None:
-        """Set the mark, as a fork does."""
+        """Set the flag, as a fork does."""
         self._pid = 0
 
     def clear(self) -> None:
-        """Clear the mark, until the next fork."""
+        """Clear the flag, until the next fork."""
         self._pid = getpid()
 
 
-mark: Final = ForkMark()
+forked: Final = ForkFlag()

@@ -2,6 +2,6 @@ cimport cython
 
 
 @cython.final
-cdef class ForkMark:
+cdef class ForkFlag:
     cdef readonly bint is_set
     cdef public object handler
