@@ -120,8 +120,8 @@ def overview() -> str:
     for heading, commands in GROUPS.items():
         lines += ["", f"{heading}:"]
         for name, command in commands.items():
-            mark = " *" if command.needs_extra and "cli" in missing else ""
-            lines.append(f"  {name + mark:14}{command.summary}")
+            star = " *" if command.needs_extra and "cli" in missing else ""
+            lines.append(f"  {name + star:14}{command.summary}")
     if missing:
         lines += ["", "Extras that are not installed:"]
         lines += [f"  {name:14}{adds}" for name, adds in missing.items()]

@@ -1,14 +1,15 @@
 """Resets a cache after a cleaner of old files, such as tmpreaper, has removed some of its files.
 
 A reset loses all items, so it is done only to a cache that may evict them anyway. The eviction
-settings are in the store that no longer opens, so such a cache has a mark beside its store:
+settings are in the store that no longer opens, so such a cache has a marker beside its store:
 
-    marram.evicts/          the mark: a folder, which `find -type f` skips. Each open touches it
+    marram.evicts/          the marker: a folder, which `find -type f` skips. Each open touches it
     marram.damaged-RANDOM/  the remaining files of a store that was reset
 
-A cache without the mark raises Corruption, and so does one whose files are damaged but not missing.
+A cache without the marker raises Corruption, and so does one whose files are damaged but not
+missing.
 
-Not here: which caches get the mark (settings.py).
+Not here: which caches get the marker (settings.py).
 Threading: any thread or process.
 """
 
@@ -26,13 +27,13 @@ from marram.foundation.env.layout import is_owners
 from marram.shared.connect import OwnerConnector, holder_of
 from marram.shared.waits import LINGER_S
 
-_MARK: Final = "marram.evicts"
+_MARKER: Final = "marram.evicts"
 _DAMAGED: Final = "marram.damaged-"
 
 
-def mark(directory: str, *, evicts: bool) -> None:
-    """Set, renew or remove a cache's mark."""
-    path = os.path.join(directory, _MARK)
+def set_marker(directory: str, *, evicts: bool) -> None:
+    """Set, renew or remove a cache's marker."""
+    path = os.path.join(directory, _MARKER)
     # Ignore errors such as a full disk, because the cache must still open.
     with suppress(OSError):
         if evicts:
@@ -50,10 +51,10 @@ def has_started_again(directory: str) -> bool:
 def set_aside_if_cleaned(directory: str, store: str) -> None:
     """Move a store's files to marram.damaged-RANDOM/ if one is missing. Raises OSError.
 
-    Does nothing if the cache has no mark, or if a process owns the store.
+    Does nothing if the cache has no marker, or if a process owns the store.
     """
     env = posix_env()
-    if not env.exists(os.path.join(directory, _MARK)):
+    if not env.exists(os.path.join(directory, _MARKER)):
         return
     # Check under the lock, because another process may have reset the store already.
     with OwnerConnector(store, {}, LINGER_S, 0).locked():

@@ -1,8 +1,9 @@
 """The codec "auto", which stores a value as JSON if JSON preserves it exactly.
 
-Any other value is stored as the byte MARK, followed by its encoding in the format "plain". So this
-codec can read everything that "json" has stored, and other tools can read most of its values. MARK
-is invalid in UTF-8, so a reader of JSON or of text refuses a marked value, and never misreads it.
+Any other value is stored as the byte PLAIN_TAG, followed by its encoding in the format "plain". So
+this codec can read everything that "json" has stored, and other tools can read most of its values.
+PLAIN_TAG is invalid in UTF-8, so a reader of JSON or of text refuses a tagged value, and never
+misreads it.
 
 Not here: the format "plain" (plain.py).
 HOT: this module is compiled. Interpreted, the check of a value's types adds a quarter to the time
@@ -21,7 +22,7 @@ from marram.api.codecs.plain import NotPlain, PlainCodec
 from marram.api.codecs.plain_classes import can_be_named
 from marram.foundation.native.json_text import dumps, loads, loads_many
 
-MARK: Final = b"\xc1"
+PLAIN_TAG: Final = b"\xc1"
 
 _PLAIN: Final = PlainCodec()
 _SCALARS: Final = frozenset((bool, float, int, str, type(None)))
@@ -44,20 +45,20 @@ def encode(value: object) -> bytes:
         # JSON cannot represent the value: it may contain a set, NaN, or a lone surrogate.
         pass
     try:
-        return MARK + _PLAIN.encode(value)
+        return PLAIN_TAG + _PLAIN.encode(value)
     except NotPlain as error:
         raise NotPlain(_refusal(value, error), error.kind) from None
 
 
 def decode(data: bytes) -> Any:
     """Return the value in these bytes. Raises ValueError."""
-    return _PLAIN.decode(data[1:]) if data.startswith(MARK) else loads(data)
+    return _PLAIN.decode(data[1:]) if data.startswith(PLAIN_TAG) else loads(data)
 
 
 def decode_many(column: list[bytes]) -> list[Any]:
     """Decode a list of one or more values. Raises ValueError."""
     for data in column:
-        if data.startswith(MARK):
+        if data.startswith(PLAIN_TAG):
             return list(map(decode, column))
     return loads_many(column)
 

@@ -90,8 +90,8 @@ def restoring(kind: object, library_of: Callable[[Any], Library]) -> Library:
     whole = library_of(kind)
     classes = classes_named([kind])
     # In a struct, a class of pydantic may have wrong defaults, which its JSON does not show.
-    marks = "__struct_fields__", "__pydantic_fields__"
-    is_mixed = all(any(hasattr(each, mark) for each in classes) for mark in marks)
+    attributes = "__struct_fields__", "__pydantic_fields__"
+    is_mixed = all(any(hasattr(each, attribute) for each in classes) for attribute in attributes)
     is_needed = is_mixed or any(map(_replaceable_fields, classes))
     return whole._replace(load=partial(decode, whole)) if is_needed else whole
 

@@ -268,9 +268,11 @@ def _functions_of(kind: Any, classes: list[type]) -> _Functions:
     return _shaped(kind, is_read_back=any(runs_own_code(c) or unread_fields(c) for c in classes))
 
 
-def _has_attribute(kind: Any, mark: str) -> bool:
-    """Return whether a type, or one of its type arguments, has the attribute `mark`."""
-    return hasattr(kind, mark) or any(_has_attribute(part, mark) for part in get_args(kind))
+def _has_attribute(kind: Any, attribute: str) -> bool:
+    """Return whether a type, or one of its type arguments, has this attribute."""
+    return hasattr(kind, attribute) or any(
+        _has_attribute(part, attribute) for part in get_args(kind)
+    )
 
 
 def _only(kind: type, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:

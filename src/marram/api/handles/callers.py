@@ -68,7 +68,7 @@ def like_async_def(function: F) -> F:
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(function)
     else:
-        # Python 3.11 has no such mark. Its inspect reads this flag, and its calls ignore it.
+        # Python 3.11 has no such marker. Its inspect reads this flag, and its calls ignore it.
         code = function.__code__
         function.__code__ = code.replace(co_flags=code.co_flags | inspect.CO_COROUTINE)
     return function

@@ -21,7 +21,7 @@ from types import UnionType
 from typing import Any, Final, Union, get_args, get_origin
 
 from marram.api.codecs.aliases import unaliased
-from marram.api.codecs.auto import MARK
+from marram.api.codecs.auto import PLAIN_TAG
 from marram.api.codecs.differences import SCALARS, Part, are_equal, differences
 from marram.api.codecs.values import Codec, KindCodec, encoded, value_codec
 from marram.api.memo.layers import return_type
@@ -58,7 +58,7 @@ def _encode(values: KindCodec[Any], result: object) -> bytes:
     except InvalidType as error:
         with suppress(InvalidType):
             if _is_open(values.kind) and _has_outer_class(result, values.kind):
-                return MARK + encoded(_PLAIN, result, "result")
+                return PLAIN_TAG + encoded(_PLAIN, result, "result")
         raise InvalidType(f"{error}. {_OR_PICKLE}") from error
     if values.kind != "auto" and type(result) not in SCALARS:
         found = values.decode(data)
@@ -66,7 +66,7 @@ def _encode(values: KindCodec[Any], result: object) -> bytes:
         if part := next((each for each in changes if not each.is_unread), None):
             with suppress(InvalidType):
                 if _is_container(values.kind) and _has_outer_class(result, values.kind):
-                    return MARK + encoded(_PLAIN, result, "result")
+                    return PLAIN_TAG + encoded(_PLAIN, result, "result")
             raise InvalidType(
                 f"the result cannot be stored, because a {type(part.given).__name__} in it would "
                 f"come back as a {type(part.found).__name__}. Annotate its exact type, or name a "
@@ -76,7 +76,7 @@ def _encode(values: KindCodec[Any], result: object) -> bytes:
 
 
 def _decode(values: Codec[Any], data: bytes) -> object:
-    return _PLAIN.decode(data[1:]) if data.startswith(MARK) else values.decode(data)
+    return _PLAIN.decode(data[1:]) if data.startswith(PLAIN_TAG) else values.decode(data)
 
 
 def _is_container(kind: object) -> bool:

@@ -85,9 +85,9 @@ class Keys:
         self._of_int = {each: b"[%b,%%d]" % json_of(each) for each in names}
         self._of_json = {each: b"[%b,%%b]" % json_of(each) for each in names}
         self.all_prefix = f"{MEMO}{quote(name, safe='.<>')}/".encode()
-        marks = "+pickle" if terms.allow_pickle else ""
-        marks += f"+{terms.code_hash}" if terms.code_hash else ""
-        self.prefix = self.all_prefix + f"{quote(str(terms.version), safe='')}{marks}/".encode()
+        suffix = "+pickle" if terms.allow_pickle else ""
+        suffix += f"+{terms.code_hash}" if terms.code_hash else ""
+        self.prefix = self.all_prefix + f"{quote(str(terms.version), safe='')}{suffix}/".encode()
         self._opening = self.prefix + b"{"
         self._identity = Identity(name, function, self.prefix, terms)
         self.memo = self._identity.memo

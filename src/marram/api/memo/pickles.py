@@ -3,7 +3,7 @@
     v BYTES     a result in the format of value=; without one, "plain" with the annotation's classes
     p PICKLE    a result that this format refuses
 
-Only functions with that option read these: their keys have a mark of their own (keys.py).
+Only functions with that option read these: their keys have a suffix of their own (keys.py).
 
 Threading: pure functions.
 """

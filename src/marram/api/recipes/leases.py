@@ -279,7 +279,7 @@ class _Renewer:
         """Start to renew leases that have the same handle, shard, loop and TTL."""
         now_ns, loop = posix_env().monotonic_ns(), group[0].loop
         if not is_urgent:
-            _mark(group, None, None if loop is None else now_ns)
+            _note_renewal(group, None, None if loop is None else now_ns)
         try:
             if loop is None:
                 self._start_thread(group, is_urgent)
@@ -287,7 +287,7 @@ class _Renewer:
                 loop.call_soon_threadsafe(self._create_task, loop, group, is_urgent)
         except RuntimeError:
             # The event loop is closed, or the renewal needed a thread that could not be started.
-            _mark(group, _OVERDUE)
+            _note_renewal(group, _OVERDUE)
 
     def _start_thread(self, group: list[_Kept], is_urgent: bool) -> None:
         try:
@@ -303,9 +303,9 @@ class _Renewer:
             self._tasks.discard(task)
             # A task that is cancelled before it starts never runs the clean-up in _renew().
             if task.cancelled():
-                _mark(group, _OVERDUE)
+                _note_renewal(group, _OVERDUE)
 
-        _mark(group, None)
+        _note_renewal(group, None)
         task = loop.create_task(self._renew(group, is_urgent))
         self._tasks.add(task)
         task.add_done_callback(ended)
@@ -330,7 +330,7 @@ class _Renewer:
                     if not is_alive:
                         self.leases.pop(kept, None)
         finally:
-            _mark(group, renewed_ns)
+            _note_renewal(group, renewed_ns)
 
 
 async def _renew_keys(db: AnyHandle, keys: list[bytes], ttl: float, is_urgent: bool) -> list[bool]:
@@ -348,7 +348,9 @@ def _group_of(kept: _Kept) -> tuple[object, ...]:
     return id(kept.db), kept.db._shard_of(kept.key), kept.loop, kept.ttl
 
 
-def _mark(group: list[_Kept], renewed_ns: float | None, asked_ns: int | None = None) -> None:
+def _note_renewal(
+    group: list[_Kept], renewed_ns: float | None, asked_ns: int | None = None
+) -> None:
     for kept in group:
         kept.renewed_ns, kept.asked_ns = renewed_ns, asked_ns
 

@@ -172,8 +172,8 @@ class KeyVersionWriter:
                 memoryview(mapped).cast("Q") if self._is_mapped else array("Q", bytes(mapped))
             )
             # Have the kernel invalidate all keys if this process is killed.
-            mark = mark_thread_end(mapped, _UPPER_HALF)
-            self._counts[ALL] = self._counts[ALL] % (1 << _HALF_BITS) | mark << _HALF_BITS
+            word = mark_thread_end(mapped, _UPPER_HALF)
+            self._counts[ALL] = self._counts[ALL] % (1 << _HALF_BITS) | word << _HALF_BITS
             self._add(ALL)
             self._values = _shared_values(fd)
         except BaseException:

@@ -4,11 +4,11 @@ A replica keeps the batches that its primary has sent and then lost (rule own-ep
 log may also end in batches that were written here: before the store became a replica, or by a
 program of an earlier release in the stopped replica's directory. Those must be rolled back,
 although they have the primary's epoch. So the directory is marked before such batches can be taken
-for the primary's, and the mark is removed once the log has been compared with the upstream's.
+for the primary's, and the marker is removed once the log has been compared with the upstream's.
 
 The file has a sequence number, in decimal. Only the batches after it may have been written here.
 
-Not here: the comparison (cluster/replication/primary.py); removing the mark
+Not here: the comparison (cluster/replication/primary.py); removing the marker
 (server/replication/kept_writes.py).
 Threading: the callers serialize their calls.
 """
@@ -29,7 +29,7 @@ def mark_own_writes(env: Env, directory: str, after: int) -> None:
 
 
 def own_writes_after(env: Env, directory: str) -> int | None:
-    """Return the sequence number in the mark; None if there is no mark. Raises OSError."""
+    """Return the sequence number in the marker; None if there is no marker. Raises OSError."""
     if not env.exists(f"{directory}/{layout.WRITTEN}"):
         return None
     try:

@@ -54,7 +54,7 @@ cdef class Packed:
     cdef void _write_over(
         self, Item* item, const char* value, Py_ssize_t size, int64_t deadline_ms, int type_
     ) noexcept
-    cdef bint _put(self, bytes key, stored, int64_t deadline_ms, int mark) except -1
+    cdef bint _put(self, bytes key, stored, int64_t deadline_ms, int new_flag) except -1
 
     cpdef list due(self, int64_t now_ms, Py_ssize_t limit)
     cpdef Py_ssize_t due_count(self, int64_t now_ms) noexcept

@@ -178,8 +178,8 @@ cdef class Packed:
     cpdef bint put_hidden(self, bytes key, stored, int64_t pinned) except -1:
         return pinned < (<Map*>self._map).since and self._put(key, stored, 0, IS_HIDDEN)
 
-    cdef bint _put(self, bytes key, stored, int64_t deadline_ms, int mark) except -1:
-        """put() with the flag `mark` for a new key. False if the key exists without the flag."""
+    cdef bint _put(self, bytes key, stored, int64_t deadline_ms, int new_flag) except -1:
+        """put() with `new_flag` for a new key. False if the key exists without the flag."""
         cdef Map* map = <Map*>self._map
         cdef const char* where = PyBytes_AS_STRING(key)
         cdef Py_ssize_t key_size = PyBytes_GET_SIZE(key), at
@@ -207,7 +207,7 @@ cdef class Packed:
             data, size, flags = <const char*>&external, sizeof(External), IS_EXTERNAL
         slot = slot_of(&map.table, where, key_size, number)
         if slot == NULL:
-            flags |= mark
+            flags |= new_flag
             item = made(&map.slabs, where, key_size, data, size, deadline_ms, flags, type_)
             leaf = descend(&map.tree, where, key_size)
             at = find(leaf, where, key_size, &is_there)
@@ -218,7 +218,7 @@ cdef class Packed:
             self._count(item, 1)
             return True
         old = item_of(slot[0])
-        if mark & ~old.flags:
+        if new_flag & ~old.flags:
             return False
         if (flags | old.flags) & (IS_EXTERNAL | IS_GONE) == 0 and (
             (deadline_ms != 0) == (old.flags & HAS_DEADLINE)

@@ -78,8 +78,8 @@ class LockFile:
         # A file's time stamp may lag while it is open, so is_as_written() compares the text. Append
         # random white space, so that the text differs from that of another owner with the same
         # options.
-        mark = bytes(b" \t"[byte & 1] for byte in os.urandom(64))
-        self._written = (text + mark).ljust(self._file.size())
+        nonce = bytes(b" \t"[byte & 1] for byte in os.urandom(64))
+        self._written = (text + nonce).ljust(self._file.size())
         self._file.write(self._written, 0)
 
     def is_as_written(self) -> bool:

@@ -406,9 +406,9 @@ class _Merge:
 class _Outputs:
     """Writes the output tables of a merge, one after the other. tables: the finished ones.
 
-    An output can begin at the key of a row or at a *mark*. Marks are the keys at which a range
-    deletion starts or crosses a boundary. So the keys that a range deletion covers belong to some
-    output even where there are no rows, and no part of a range deletion is lost.
+    An output can begin at the key of a row or at a *split key*. Split keys are the keys at which a
+    range deletion starts or crosses a boundary. So the keys that a range deletion covers belong to
+    some output even where there are no rows, and no part of a range deletion is lost.
     """
 
     def __init__(self, env: Env, task: MergeTask, pace: _Pacer) -> None:
@@ -418,8 +418,8 @@ class _Outputs:
         self._cuts = OutputCuts(task.job)
         self._ranges: list[RangeDeletion] = []
         self._has_field_deadlines = False
-        self._marks: list[bytes] = []
-        self._next_mark = 0
+        self._split_keys: list[bytes] = []
+        self._next_split = 0
         self._asked = b""  # the last key that _ask() got
         numbers = iter(task.outputs).__next__
         self._files = NewFiles(env, task.directory, task.store_id, task.options, numbers)
@@ -438,20 +438,20 @@ class _Outputs:
         self._range_bytes = 0
 
     def begin(self, ranges: list[RangeDeletion], has_field_deadlines: bool) -> None:
-        """Prepare for the first row, and compute the marks.
+        """Prepare for the first row, and compute the split keys.
 
         ranges: the range deletions to keep.
         has_field_deadlines: whether hashes in the inputs may have fields with a deadline.
         """
         self._ranges, self._has_field_deadlines = ranges, has_field_deadlines
         keys = [boundary.key for boundary in self._task.job.boundaries]
-        marks: set[bytes] = set()
+        split_keys: set[bytes] = set()
         for deletion in ranges:
             start, stop = stored_key(deletion.keyspace, deletion.start), stored_stop(deletion)
             end = bisect_left(keys, stop) if stop is not None else len(keys)
-            marks.add(start)
-            marks.update(keys[bisect_left(keys, start) : end])
-        self._marks = sorted(marks)
+            split_keys.add(start)
+            split_keys.update(keys[bisect_left(keys, start) : end])
+        self._split_keys = sorted(split_keys)
 
     def take(self, window: RowWindow | CopiedWindow) -> None:
         """Add the next rows, and move their values out of the blobs that are collected."""
@@ -467,7 +467,7 @@ class _Outputs:
         start = 0
         while start < len(window):
             first = stored_key(window.keyspace, window.key(start))
-            self._pass_marks(first)
+            self._pass_split_keys(first)
             if self._asked != first:
                 self._ask(first)
             assert self._table is not None
@@ -483,7 +483,7 @@ class _Outputs:
 
     def end(self) -> None:
         """Finish the last output and the blob, and wait until they are durable."""
-        self._pass_marks(None)
+        self._pass_split_keys(None)
         if self._table is not None:
             self._finish(None)
         self._await_synced()
@@ -512,15 +512,15 @@ class _Outputs:
             self._await_synced()
         self._files.remove()
 
-    def _pass_marks(self, until: bytes | None) -> None:
-        """Call _ask() for the marks up to a stored key; None for all of them."""
-        while self._next_mark < len(self._marks):
-            mark = self._marks[self._next_mark]
-            if until is not None and mark > until:
+    def _pass_split_keys(self, until: bytes | None) -> None:
+        """Call _ask() for the split keys up to a stored key; None for all of them."""
+        while self._next_split < len(self._split_keys):
+            split_key = self._split_keys[self._next_split]
+            if until is not None and split_key > until:
                 return
-            self._next_mark += 1
-            self._ask(mark)
-            self._range_bytes += _RANGE_BYTES + 2 * len(mark)
+            self._next_split += 1
+            self._ask(split_key)
+            self._range_bytes += _RANGE_BYTES + 2 * len(split_key)
 
     def _ask(self, key: bytes) -> None:
         """Make sure that an output is open for the next stored key; cut the current one if due."""
@@ -543,8 +543,10 @@ class _Outputs:
         if room <= 0 and self._is_last():
             return len(window)  # the last output is never cut
         stop = window.reach(start, room)
-        mark = self._marks[self._next_mark] if self._next_mark < len(self._marks) else None
-        for bound in (self._cuts.next_key, mark):
+        split_key = (
+            self._split_keys[self._next_split] if self._next_split < len(self._split_keys) else None
+        )
+        for bound in (self._cuts.next_key, split_key):
             if bound is not None and bound[0] == window.keyspace:
                 stop = window.find(bound[1:], start + 1, stop)
         return stop
