@@ -3,8 +3,7 @@
 Replies and errors are those of Redis 7.0, byte for byte.
 
 SET without options, GET and MSET make up most of a server's load, so their handlers do as little
-as possible. Measured in isolation on Python 3.11: GET 0.12 us, of which the reader takes 0.10; SET
-0.22 us; MSET 0.11 us a pair; SET with a deadline 0.4 us, and in the form that locks use 0.6 us.
+as possible. benchmarks/hot_paths.py counts the instructions of SET and GET.
 
 Not here: INCR and similar commands (counters.py), LCS (lcs.py), bit operations (bitmaps.py).
 Threading: pure handlers (spec.py).

@@ -115,9 +115,9 @@ def memory_tuned() -> Iterator[None]:
     # million keys, a collection then takes 20 ms instead of 150 ms (CPython 3.11).
     gc.collect()
     gc.freeze()
-    # The collector ignores plain strings, but tracks keys that have an expiry time. While storing
-    # 100,000 of those, it took 12 % of the time with the default thresholds, in pauses of up to
-    # 65 ms. With these it takes 4 %, and 25 ms.
+    # The collector ignores plain strings, but tracks keys that have an expiry time. With the
+    # default thresholds it takes 12 % of the time while 100,000 such keys are stored, in pauses of
+    # up to 65 ms. With _GC_THRESHOLDS it takes 4 %, in pauses of 25 ms.
     before = gc.get_threshold()
     gc.set_threshold(*_GC_THRESHOLDS)
     # Let the node's ticks free large objects in the background.

@@ -21,7 +21,7 @@ F = TypeVar("F", bound=Callable[..., object])
 
 _GENERATOR: Final = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 # A generator can yield in a block only if it has entered the block itself, or through wrappers. So
-# only this many frames are searched, because each costs the block's beginning 0.15 us.
+# only this many frames are searched, because each one slows the start of every block.
 _WRAPPER_FRAMES: Final = 20
 
 _probe: Final[ContextVar[None]] = ContextVar("marram_probe")

@@ -73,7 +73,7 @@ def rest_of(
 
 
 Rows = Iterator[Pair]
-# chain runs in C, whereas a generator would cost 0.1 us for each pair.
+# chain runs in C, whereas a generator would run Python code for each pair.
 rows: Final = chain.from_iterable
 
 

@@ -558,7 +558,7 @@ def _encode_one(
 ) -> bytes | None:
     """encode() of one change, without the tuple; None for a long PUT, which is slow to copy.
 
-    Hot: 0.10 us with a value of 100 bytes, against 0.45 us with struct and two concatenations.
+    Hot: for a value of 100 bytes, struct and two concatenations take four times as long.
     """
     flags, head_size = 0, _SINGLE_SIZE
     if number:

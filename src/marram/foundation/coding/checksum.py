@@ -50,9 +50,8 @@ _POLYNOMIAL = 0xEDB88320
 _POLYNOMIAL_64 = 0x95AC9329AC4BC9B5  # the Jones polynomial, reflected
 _ONES = 0xFFFFFFFF
 
-# _SHORT is the length in bytes up to which crc32_run() beats a call of zlib: 52 bytes take 25 ns
-# instead of 140, and 132 bytes 55 instead of 170. The interpreted loop is never faster, and the
-# compiled loop with folding always is.
+# _SHORT is the length in bytes up to which crc32_run() beats a call of zlib, whose fixed cost
+# is high. The interpreted loop is never faster, and the compiled loop with folding always is.
 _FOLDS = can_fold()
 _SHORT = 0 if compiled.state() != "compiled" else 2**62 if _FOLDS else 256
 

@@ -1,8 +1,8 @@
 """Reading little-endian numbers from a buffer, in place.
 
 These functions are for compiled modules, which parse a buffer without creating an object for each
-piece; there a number takes a nanosecond. Interpreted, struct is faster for several numbers at once,
-so hot code uses that instead. No argument can make them read outside the buffer.
+piece. Interpreted, struct is faster for several numbers at once, so hot code uses struct there. No
+argument can make them read outside the buffer.
 
 Not here: writing numbers, and what they mean.
 

@@ -21,6 +21,7 @@ def can_fold() -> bool:
 def folded(data: bytes | bytearray | memoryview, at: int, size: int, value: int) -> int:
     """Advance the CRC register `value` over data[at:at + size]; size: a multiple of 16, >= 64.
 
-    Hot: 128 bytes take 20 ns (90 with tables), and 16 KiB take 1.4 us (9 with zlib).
+    Hot: compiled, this is four times as fast as tables for 128 bytes, and six times as fast as zlib
+    for 16 KiB.
     """
     return crc32(data[at : at + size], value ^ _ONES) ^ _ONES

@@ -179,8 +179,8 @@ class PosixFile:
         if not self._has_windows:
             return None
         # Write the range once with pwrite(), so that any failure happens here, where it can be
-        # reported, and without the GIL. This also brings the pages into memory: copying 192 bytes
-        # into the window then takes 0.2 us on average instead of 0.6.
+        # reported, and without the GIL. This also brings the pages into memory, which makes a short
+        # copy into the window three times as fast.
         self._fill(offset, offset + size)
         skip = offset % mmap.ALLOCATIONGRANULARITY
         try:

@@ -47,7 +47,7 @@ def dumps(value: object) -> bytes | None:
 def loads_many(texts: list[bytes]) -> list[Any]:
     """Return json.loads() of each text. Raises ValueError.
 
-    The fallback parses the texts as one array, which saves 1 us for each text. Invalid texts could
+    The fallback parses the texts as one array, to avoid a call for each text. Invalid texts could
     combine into a valid array: b"[1" and b"2]". So a null is put between the texts, and every
     second item of the result must be None.
     """

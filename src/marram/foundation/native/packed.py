@@ -33,7 +33,7 @@ from marram.foundation.native.freeing import BACKLOG
 KEY_BYTES: Final = 160
 """Roughly the memory that a key needs beyond its own bytes and its value's.
 
-Compiled it is 40; 35 were measured with a million keys of 16 bytes and values of 100."""
+The compiled form has 40, because a key of 16 bytes with a value of 100 needs 35 there."""
 
 INLINE_BYTES: Final = 1024
 """Compiled, a value of this size or more stays a separate object, at which copies() stops."""

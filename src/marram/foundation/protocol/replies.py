@@ -79,7 +79,7 @@ class ErrorReply:
 
 
 # HOT: the next three classes are never mutated. They are not frozen, because a frozen dataclass
-# takes 0.3 us to construct.
+# is slower to construct.
 
 
 @final

@@ -18,9 +18,9 @@ A command takes these steps, which _attempt() lists:
     5  serve the blocked commands that waited for that batch
 
 The fast path takes only steps 4 and 5. It is for data commands and scripts whose arity and keys are
-right, while `needs_checks` is set neither on the session nor on the node. Compiled, a GET
-takes 0.25 us in execute() with it, and 0.7 us without. Clients that wait, track keys or monitor
-refuse no command, so they set only `is_observed`, and leave the fast path open.
+right, while `needs_checks` is set neither on the session nor on the node. Without it, execute()
+takes nearly three times as long for a GET. Clients that wait, track keys or monitor refuse no
+command, so they set only `is_observed`, and leave the fast path open.
 
 execute() never raises because of what a client sent; it returns an ErrorReply. A refused command
 changes nothing, and inside MULTI it makes EXEC fail. Clients send MULTI and ACKS together with the

@@ -3,7 +3,7 @@
 If writes need replicas, as in a shard, or a client waits for them, every replica gets each commit
 group at once. Otherwise the groups of 5 to 50 ms are sent together, because every message costs
 the upstream a read of its log, a send and an acknowledgement. Without that pause, a primary with
-one replica and 50 writing clients took 13 % more processor time, and both servers 30 % more.
+one replica and 50 writing clients takes 13 % more processor time, and both servers 30 % more.
 
 Rule send-ahead: only a shard's leader sends a commit group before its own disk has it, so that both
 syncs overlap (Raft thesis, section 10.2.1). A power cut may then leave it with less than it sent.

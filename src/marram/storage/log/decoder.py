@@ -235,8 +235,7 @@ class FrameDecoder:
 
         Returns False if no intact header is there, or if the frame goes beyond the limit.
         ahead: see _load().
-        Hot path: this and _read_payload() take 0.1 us per frame. Creating objects for the header
-        and the payload took 2.5 us.
+        Hot: creating objects for the header and the payload would take 25 times as long.
         """
         start = self.end
         left = self._limit - start - _HEADER_SIZE

@@ -90,9 +90,8 @@ _CHECKSUM_KIND = KIND_CRC32
 _SIZE_MAX = 0xFFFFFFFF
 _RESERVE, _GROW_MAX = RESERVE, GROW_MAX
 
-# Hot path: copying a record of 192 bytes into a mapped window takes 0.1 us. pwrite() takes 1.5 us
-# and releases the GIL. If another thread is busy, the writer gets the GIL back only a time slice
-# later.
+# Hot path: copying a short record into a mapped window is 15 times as fast as pwrite(), which also
+# releases the GIL. If another thread is busy, the writer gets the GIL back only a time slice later.
 _WINDOW = knob("log.writer.window", 1024 * 1024)
 _WINDOW_MIN = 8 * 1024
 # Larger frames are written with a system call, because copying them into the mapped window would
@@ -290,7 +289,7 @@ class FrameWriter:
     ) -> None:
         """Write the next frame's header to the start of `memory`, which must be large enough.
 
-        Compiled code only: this takes 0.01 us, where packing a struct of eleven objects takes 0.4.
+        It is for compiled code only, where it avoids the eleven objects that a struct would need.
         """
         put_u32(memory, 0, _MAGIC)
         put_u32(memory, 4, size)

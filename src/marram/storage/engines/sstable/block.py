@@ -403,7 +403,7 @@ class DataBlock(CacheEntry):
     def _seek_key(self, key: bytes) -> int:
         """The first row whose key is >= `key`, else count.
 
-        Hot: among 250 keys, 0.1 us if compiled or if the keys are listed; else 1.7 us.
+        Hot: interpreted, the search is fast only once the keys are listed.
         """
         if not cython.compiled:
             if self._key_list is not None:
@@ -550,10 +550,7 @@ class Index:
         return self._offsets[number]
 
     def find(self, wanted: bytes, low: int = 0) -> int:
-        """The first block from `low` on whose last key is >= a stored key; else count.
-
-        Hot: 0.2 us among a thousand blocks.
-        """
+        """The first block from `low` on whose last key is >= a stored key; else count."""
         if not cython.compiled:
             return bisect_left(self._last_keys, wanted, low)
         key, size = view(wanted, 0, len(wanted)), len(wanted)
@@ -738,7 +735,7 @@ def _ascends(column: bytes, count: int) -> bool:
 
     Hot: the column is read as one big integer, with a 32-bit lane for each number. Set each lane's
     top bit and subtract the previous lane: the bit survives unless the previous number was larger.
-    That takes 2.5 us for 250 numbers, where sorting them takes 5.4.
+    For 250 numbers, that is twice as fast as sorting them.
     """
     lanes = int.from_bytes(column, "little")
     tops = _LANE_TOPS >> 32 * (_LANES - count)

@@ -19,9 +19,9 @@ pass a filter of 60000 keys at 10 bits:
     BLAKE2b of 8 bytes           353     1.05 %      1.06 %  1.05 %  1.05 %  1.06 %
 
 Two CRCs with different seeds are no better than one: they differ by a constant that depends on the
-length. Multiplying the key as an integer takes 168 ns for 16 bytes, and more for longer keys. An
-attacker can choose keys that pass. Each costs a block read, as an existing key does, and changes no
-answer.
+length. Multiplying the key as an integer takes twice as long for 16 bytes, and more for longer
+keys. An attacker can choose keys that pass. Each costs a block read, as an existing key does, and
+changes no answer.
 
 Not here: when a table's filter is consulted (table.py).
 Threading: pure functions. A Filter is immutable; a FilterBuilder belongs to one thread.
@@ -143,7 +143,7 @@ class Filter:
             self.memory_bytes = 104 * self._count
 
     def may_contain(self, probe: Probe) -> bool:
-        """Whether the key may be in the table; False is certain. Hot: 0.15 us interpreted."""
+        """Whether the key may be in the table; False is certain."""
         if not cython.compiled:
             line_hash, bits = probe
             found: bool = self.lines[line_hash * self._count >> 32] & bits == bits
@@ -172,7 +172,7 @@ class FilterBuilder:
     def add(self, keyspace: int, keys: Sequence[bytes], *, distinct: bool) -> None:
         """Add keys, in order. A repeated key takes no more room.
 
-        distinct: no two of `keys` are equal. Hot: 0.1 us a key.
+        distinct: no two of `keys` are equal.
         """
         if cython.compiled:
             checksums = _checksums(keyspace, keys)
@@ -213,7 +213,7 @@ def _checksums(keyspace: int, keys: Sequence[bytes]) -> array[int]:
 def lines_of(checksums: array[int], count: int) -> bytes:
     """Return a filter of `count` lines for the keys with these checksums.
 
-    Hot: this variant is the fast one in interpreted code, at 0.45 us a key.
+    Hot: this variant is the fast one in interpreted code.
     """
     lines = [0] * count
     pairs = _PAIR_BITS
@@ -229,10 +229,7 @@ def lines_of(checksums: array[int], count: int) -> bytes:
 
 
 def words_of(checksums: array[int], count: int) -> bytes:
-    """Like lines_of(), for compiled code: a word at a time, without the GIL.
-
-    Hot: 0.02 us a key.
-    """
+    """Like lines_of(), for compiled code: a word at a time, without the GIL."""
     made = array("Q", bytes(LINE_BYTES * count))
     if not checksums or not count:
         return made.tobytes()

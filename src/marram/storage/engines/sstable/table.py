@@ -214,7 +214,6 @@ class Table(CacheEntry):
         """Like get(), but return the version, and take a key that is prepared for many tables.
 
         wanted, probe: block.stored_key() and filter.probe_of() of the key.
-        Hot: 0.2 us if the filter rejects the key, 1.8 us if the block is cached, else 8 us.
         """
         self._check_open()
         if self._filter is not None and not self._filter.may_contain(probe):
@@ -236,7 +235,6 @@ class Table(CacheEntry):
         """Like find(), but return only the value if the key's block is plain (DataBlock.is_plain).
 
         wanted, key, probe: the stored key, the key itself, and its filter.probe_of().
-        Hot: 0.2 us if the filter rejects the key, 1 us if the block is cached; compiled a quarter.
         """
         if self._closed:
             self._check_open()

@@ -213,8 +213,6 @@ class TableWriter:
         """Add rows (see block.py), with their sequence numbers if the table is to keep those.
 
         Raises InvalidArgument if a row is out of order or a number out of range; OSError.
-        Hot: interpreted, one core adds 2.6 million rows of 16 + 100 bytes a second, in slices of
-        256.
         """
         self._begin()
         if sequences is not None and len(sequences) != len(rows):
@@ -248,8 +246,7 @@ class TableWriter:
     ) -> None:
         """Like add_many(), for rows of one keyspace in equally long columns; None means zeros.
 
-        Hot: interpreted, one core adds 2.6 million rows of 16 + 100 bytes a second, given a few
-        hundred at a time.
+        Hot: pass a few hundred rows at a time.
         """
         self._begin()
         if any(
@@ -267,7 +264,7 @@ class TableWriter:
         At least one is added. Call it again from there until it returns `stop`. The file is the
         same as with add_columns(). Raises InvalidArgument if a row is out of order or a number out
         of range; OSError.
-        Hot: compiled, 0.2 us for a row of 16 + 100 bytes, nearly all of it without the GIL.
+        Hot: compiled, it does nearly all of its work without the GIL.
         """
         self._begin()
         _check_range("keyspace", keyspace, keyspace, 256)

@@ -15,10 +15,6 @@ store's next owner may have files with the same names already.
 In memory are one open table and one window of rows for each input table of level 0 and for each
 other input level, one output, all range deletions, and the keys in MergeResult.expired_keys.
 
-Hot: interpreted, 0.3 M rows/s per core: merging four tables of 250000 rows of 16 + 100 bytes into
-tables with a filter takes 3 to 3.6 s. It takes the same in a helper process, whose parent spends
-10 ms on it. Compiled, 2 to 3 M rows/s.
-
 Not here: choosing the job (picker.py), which rows are kept (survivors.py), the helper (worker.py).
 Threading: run() and its callbacks run in one thread. Outputs are synced in background threads, one
 after the other, because a sync takes a third as long as writing the table.

@@ -15,9 +15,9 @@ in the middle of a merge, because the progress message that it sends every PROGR
 Merges run inline, in the thread that called run(), if the env starts no processes. They also do if
 the helper has another version, because marram was upgraded on disk, or if it died twice in a row.
 
-The helper takes 45 to 70 ms to start. It uses 16 MB when idle (12 of its own), and 27 MB when it
-merges tables of 32 MB. Beside it, a loop in the parent that reads a dict keeps its p99 (5.0 us,
-4.8 us alone), and the merge keeps its 3.5 s. Inline, beside that loop, the same merge takes 33 s.
+An inline merge competes with the program for the GIL: beside a busy thread it takes nine times as
+long. In the helper it keeps its speed, and so does that thread. The price is a start of up to
+70 ms, and 16 MB of memory when idle, or 27 MB while it merges tables of 32 MB.
 
 A message is its length (u32, little-endian) followed by JSON. Bytes are sent as Latin-1 strings,
 and tables as version edits (edit.py). The helper begins with *hello*, then answers each task with

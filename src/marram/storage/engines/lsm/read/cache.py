@@ -13,21 +13,12 @@ came, so a scan can't push out what is used again and again.
 Nothing is pinned. Eviction only drops a reference, and a reader that still uses the entry goes on
 undisturbed. A table's file is closed when the last reference to it is dropped.
 
-Blocks are cached decoded: a lookup then takes 1.8 us instead of 15 us, for 1.4 times the memory
+Blocks are cached decoded, which makes a lookup eight times as fast, for 1.4 times the memory
 (rows of 16 + 100 bytes). A block's keys are listed at its first hit, so that blocks which are read
 only once don't pay for it.
 
 Single rows are cached too, in a tenth of the memory limit, because hot keys are scattered: a
-block would be cached for one of its 66 rows. The table has the microseconds of CPU for a DB.get,
-with 1000000 keys of 16 + 100 bytes in one level, 200000 lookups, one run each. The runs with the
-row cache also had a faster lookup below it. That explains the least of the difference for hot keys,
-and most of it for uniform ones.
-
-    memory_limit  keys                without  with
-    512 MiB       zipfian, 0.99           20.4  11.8
-    128 MiB       zipfian, 0.99           37.4  17.9
-    512 MiB       uniform                 42.8  40.3
-    512 MiB       40000 keys, uniform      4.3   1.4
+whole block would be cached for just one of its rows.
 
 Not here: reading a table (sstable/table.py), and which tables exist (tables.py).
 Threading: any thread may call anything. If threads race, some hits and misses may go uncounted,
@@ -105,7 +96,7 @@ class BlockCache(BlockStore):
         self._misses = 0
 
     def get(self, block_id: int) -> DataBlock | None:
-        """Return the block if it is cached. Hot: 0.1 us, no lock."""
+        """Return the block if it is cached. Hot: it takes no lock."""
         block = self._blocks.get(block_id)
         if block is None:
             self._misses += 1
@@ -315,7 +306,7 @@ class TableCache:
         """Return the table, opening it if needed. Do not close it.
 
         Raises Corruption (also if the file is missing), UnsupportedFormat, OSError, Closed.
-        Hot: 0.1 us and no lock if the table is open.
+        Hot: it takes no lock if the table is open.
         """
         table = self._tables.get(number)
         if table is not None:

@@ -13,7 +13,7 @@ Keys strictly ascend within a part, and from one part to the next. A reverse sou
 parts first, and its stretches still ascend. A memtable's rows don't name their keyspace, so if any
 source yields those, all sources must be of one keyspace.
 
-Hot: compiled, a row of a scan takes 0.1 us from one source, and 0.2 us from four.
+Hot: it runs for every row of a scan or a compaction.
 
 Threading: a chain belongs to one thread.
 """

@@ -328,8 +328,6 @@ class Tables:
         """Like find(), for the current version and through the row cache.
 
         Returns Ellipsis for a large collection that is not cached, as at_hand() does.
-
-        Hot: 0.3 us if the row is cached.
         """
         wanted = stored_key(keyspace, key)
         rows = self._row_cache
@@ -383,8 +381,6 @@ class Tables:
 
         with_value: False if only existence and deadline matter. A value in a blob is not read then,
         and the result is an Entry with the pointer to it.
-        Hot: interpreted, 2 us from one table whose block is cached, and 0.4 us for each table that
-        is asked before it.
         """
         entry = self._find(version, stored_key(keyspace, key), keyspace, key)
         if entry is None or type(entry) is bytes or not with_value:

@@ -121,8 +121,7 @@ class Level:
     def slots(self, key: bytes) -> Sequence[Slot]:
         """Like holding(), but return only what a lookup needs of each table.
 
-        Hot: every point read that misses the memtables calls it for each level. Interpreted, all
-        seven levels take 1.7 us with 1800 tables, 2 us with 35000; compiled, a fifth of that.
+        Hot: every point read that misses the memtables calls it for each level.
         """
         if not self.ordered:
             if cython.compiled:
