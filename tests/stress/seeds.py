@@ -1,38 +1,38 @@
 """The seeds that CI runs: `make stress SEEDS=ci`."""
 
 OF_FAULTS = (
-    1,  # a handle that had met only one node went over to a stranger at an address of its URL
-    14,  # a task that was connecting during close() got CancelledError
-    28,  # after an outage, a scan asked only a shard without slots, and a feed followed that shard
-    50,  # the test did not expect the longer time to live of a lease that etcd's keys share
-    57,  # the snapshot of a watch was empty beside a writer
-    74,  # clients that had left during a script used up maxclients
-    187,  # lsm refused writes although the disk had room again
-    202,  # the test expected an owner that uploads to exit while a handle was idle
-    265,  # with replica_log_bytes=0, a restart removed the log that the bucket lacked
-    297,  # an owner stayed for 120 s; probably a slow opening had extended its short linger
-    361,  # with TLS, simultaneous connections to gRPC crashed the server
-    5102,  # an owner could not start on a full disk
-    5149,  # a node that had joined with a full copy could not upload the rest when it stopped
-    5176,  # the same, with encryption
-    5256,  # on a full disk, a forked child waited for its parent's checkpoint
-    10117,  # a watch from now did not hold the server's log until its first read
-    10325,  # a redirect closed the connection on which another task was committing
-    21546,  # slots paused for longer than the docs said, because their copy started over
-    21670,  # the test did not expect an election during an import
-    30421,  # a small, full lsm store looked up 8,000 random rows for each eviction
-    30970,  # the test knew the error Locked only from handles
-    40158,  # with asyncio's loop, each request of an import waited for a delayed acknowledgement
-    43854,  # the test did not expect SIGTERM to abort a script
-    43905,  # slots paused for a backlog of long values, and a rebalance planned during that move
-    60517,  # a range deletion was acknowledged by a shard that had just given its slot away
-    63102,  # a watch missed a deletion while the slot moved
-    80232,  # a follower that stopped could not upload the committed part of a frame
-    810173,  # an owner that was stopping dropped a write after a wait, and a job's stalled retry()
-    810236,  # close() reported a full disk that had room again, and did not retry the copy
-    687629489,  # the test did not expect replica_log_age_s to drop the log of a paused upload
+    1,  # a handle that has met only one node finds a stranger at an address of its URL
+    14,  # close() runs while a task is connecting
+    28,  # after an outage, a scan and a feed meet a shard without slots
+    50,  # keys on etcd share a lease, and with it the longer time to live
+    57,  # a watch takes its snapshot beside a writer
+    74,  # clients leave during a script, with maxclients set
+    187,  # lsm takes writes again once the disk has room
+    202,  # an owner that uploads stays while a handle is idle
+    265,  # with replica_log_bytes=0, a restart keeps the log that the bucket lacks
+    297,  # an owner with a short linger exits in time
+    361,  # several clients connect to gRPC at once, with TLS
+    5102,  # an owner starts on a full disk
+    5149,  # a node that has joined with a full copy uploads the rest when it stops
+    5176,  # such a node uploads the rest with encryption
+    5256,  # a process forks on a full disk, while a checkpoint is due
+    10117,  # a watch from now holds the server's log before its first read
+    10325,  # a redirect arrives on the connection on which another task is committing
+    21546,  # the copy of moving slots starts over, and their pause stays within its limit
+    21670,  # a shard holds an election during an import
+    30421,  # a small, full lsm store evicts keys
+    30970,  # a client that is not a handle gets the error Locked
+    40158,  # a shard imports slots on asyncio's loop, without delayed acknowledgements
+    43854,  # SIGTERM aborts a script
+    43905,  # slots move with a backlog of long values, and a rebalance is planned meanwhile
+    60517,  # a range deletion reaches a shard that has just given its slot away
+    63102,  # a watch sees a deletion while the slot moves
+    80232,  # a follower that stops uploads the committed part of a frame
+    810173,  # an owner stops while a write and a job's retry() are waiting
+    810236,  # close() retries its copy on a full disk that has room again
+    687629489,  # replica_log_age_s drops the log of a paused upload
 )
-"""Those that have found a fault."""
+"""Each tests the rare situation beside it. Add a seed here when it finds a fault."""
 
 _COVERING = (
     6,

@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 KEYS = [f"key{number:03}" for number in range(100)]
 VALUE = "v" * 500
 FOUND_FAULTS = (14, 128, 156, 362, 464, 2461)
-"""The seeds that have once failed."""
+"""These seeds run at every depth. Add a seed here when it finds a fault."""
 
 
 @pytest.mark.parametrize("seed", sorted({*range(SEED, SEED + deep(20)), *FOUND_FAULTS}))
