@@ -195,7 +195,7 @@ class Connection:
         return results if make is None else [rows_of(results[0], make), *results[1:]]
 
     async def write(self, statements: Sequence[Statement]) -> list[Any]:
-        """As run(), for statements that lock rows or tables, but change no key."""
+        """Run statements that lock rows or tables, but change no key."""
         lines = [*map(script.with_numbers, [*self._begin, *statements, script.COMMIT])]
         results = await self._send_script(lines)
         return results[len(self._begin) : -1]

@@ -110,7 +110,8 @@ class Hosts:
             else:
                 self._accepted = address
                 return opened
-        # List the errors in the URL's order, so that earlier failures don't affect the exception.
+        # A host that has failed before is tried last. List the errors in the URL's order instead,
+        # so that the same errors always give the same exception.
         failure = self._failure(
             [errors[_address(each)] for each in attempts], errors.get(self._accepted)
         )

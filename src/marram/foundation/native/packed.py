@@ -396,7 +396,9 @@ class Packed:
             self._since = since
 
     def put_hidden(self, key: bytes, stored: Any, pinned: int) -> bool:
-        """Store a new or already hidden key as hidden. For any other key, only return False.
+        """Store a key so that snapshots of earlier positions don't see it, and return True.
+
+        If those snapshots see the key already, change nothing and return False.
 
         pinned: the newest position that is being read. The call also returns False if hidden keys
         are visible at that position.

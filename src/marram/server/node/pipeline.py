@@ -231,7 +231,7 @@ class Pipeline(Runner):
             session.begin_request(writes, name not in ("client", "multi"))
 
     def _may_change(self, session: Session, entry: CommandEntry, args: list[bytes]) -> bool:
-        """Like is_write(), but a script counts too, unless it only reads."""
+        """Whether a command writes, or is a script that is not known to only read."""
         if entry.is_script and len(args) > 1:
             return self._may_write(entry, args)
         return self.is_write(session, entry)

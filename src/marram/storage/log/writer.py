@@ -241,7 +241,7 @@ class FrameWriter:
         time_ms: int,
         chain: int,
     ) -> None:
-        """Like write_frame(), for a long payload whose pieces are written without being copied."""
+        """Append a frame with a long payload, whose pieces are written without being copied."""
         size = sum(map(len, pieces))
         if size > _SIZE_MAX:
             raise OverflowError(f"a frame's payload must be under 4 GiB, not {size} bytes")
@@ -317,7 +317,7 @@ class FrameWriter:
         self.synced = max(self.synced, end)
 
     def sync_counted(self, figures: Figures, monotonic_ns: Callable[[], int]) -> int:
-        """Like sync(), but add the duration to `figures`. Return the sync's start time, in ns."""
+        """Sync the file, and add the duration to `figures`. Return the sync's start, in ns."""
         began_ns, end = monotonic_ns(), self.end
         self._sync_data(end)
         self.synced = max(self.synced, end)
@@ -422,7 +422,7 @@ class LogWriter(FrameWriter):
         reserve: int,
         spare: int = RESERVE,
     ) -> LogWriter:
-        """Like create(), but at any `path` in the directory."""
+        """Create a log at any `path` in the directory. See create() for the other arguments."""
         file = env.open(path, write=True, create=True, exclusive=True)
         try:
             room = max(GROW_MIN, reserve) + spare if spare else reserve + _SPARE
@@ -488,7 +488,7 @@ class LogWriter(FrameWriter):
     def write_pieces(
         self, pieces: list[bytes], count: int, first: int, epoch: int, time_ms: int, chain: int
     ) -> None:
-        """Like write(), for a payload whose pieces are too long to be worth concatenating."""
+        """Append a frame of batches whose pieces are too long to be worth concatenating."""
         if time_ms >= self._next_check_ms:
             self._check_path(time_ms)
         self._write_long(pieces, KIND_BATCHES, count, first, epoch, time_ms, chain)

@@ -112,8 +112,8 @@ def remove_store(env: Env, directory: str, *, with_owners: bool = False) -> None
     if layout.VERSION in names:
         env.remove(f"{directory}/{layout.VERSION}")
         env.sync_dir(directory)
-    # Another program's folder, such as the index of a NAS, cannot be removed. Take the names that
-    # may be or contain one last, so that the store's own files are freed in any case.
+    # Another program's folder, such as the index of a NAS, cannot be removed. So remove the store's
+    # plain files first, then its folders, which may contain such a folder, and foreign names last.
     folders = layout.TABLES, layout.UPGRADE
     for name in sorted(names, key=lambda name: (layout.is_foreign(name), name in folders)):
         if name in folders:

@@ -188,7 +188,7 @@ class CheckpointWriter(TableOutput):
         self._env.pause()
 
     def add_slice(self, keyspace: int, rows: RowColumns | FrozenRows) -> None:
-        """Like add(), for rows of one keyspace. FrozenRows are written mostly without the GIL.
+        """Add rows of one keyspace. FrozenRows are written mostly without the GIL.
 
         Values may be live collections that don't change meanwhile.
         """

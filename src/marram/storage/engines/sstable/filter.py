@@ -229,7 +229,7 @@ def lines_of(checksums: array[int], count: int) -> bytes:
 
 
 def words_of(checksums: array[int], count: int) -> bytes:
-    """Like lines_of(), for compiled code: a word at a time, without the GIL."""
+    """Return a filter for these checksums. Compiled, it sets whole words, without the GIL."""
     made = array("Q", bytes(LINE_BYTES * count))
     if not checksums or not count:
         return made.tobytes()

@@ -211,7 +211,7 @@ class Table(CacheEntry):
         return None if found is None else found[:5]
 
     def find(self, wanted: bytes, probe: Probe, at: int | None = None) -> VersionRow | None:
-        """Like get(), but return the version, and take a key that is prepared for many tables.
+        """Return a key's newest version up to `at`, or None. The key is prepared for lookups.
 
         wanted, probe: block.stored_key() and filter.probe_of() of the key.
         """
@@ -438,7 +438,7 @@ class Table(CacheEntry):
     def _checked_block(
         self, number: int, data: memoryview, offset: int, is_copied: bool
     ) -> DataBlock:
-        """Like _decode_block(), but raise ValueError if it is damaged or contradicts the index."""
+        """Decode a block. Raises ValueError if it is damaged or contradicts the index."""
         # This equals FileId.seed(offset), but reuses the precomputed _file_seed.
         seed = number_seed(offset, self._file_seed)
         payload = unseal_block(data, DATA, seed)

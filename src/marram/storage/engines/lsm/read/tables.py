@@ -325,7 +325,7 @@ class Tables:
         return self._open_blobs.large
 
     def newest(self, version: Version, keyspace: int, key: bytes) -> Stored | EllipsisType | None:
-        """Like find(), for the current version and through the row cache.
+        """Return a key's newest entry in the current version's tables, through the row cache.
 
         Returns Ellipsis for a large collection that is not cached, as at_hand() does.
         """
@@ -398,7 +398,7 @@ class Tables:
         return self._with_value(version, entry)
 
     def _find(self, version: Version, wanted: bytes, keyspace: int, key: bytes) -> Stored | None:
-        """Like find(), but return a blob pointer unresolved. wanted: stored_key(keyspace, key)."""
+        """Return a key's newest entry, without reading a blob. wanted: its stored_key()."""
         probe = probe_of(keyspace, key)
         open_tables = self._cache.open_tables
         for level in version.occupied:
