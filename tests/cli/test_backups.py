@@ -196,7 +196,7 @@ def test_a_backup_that_0_6_has_opened_restores_what_its_bytes_allow(folder):
     after_c = now()
     with opened_as_by_0_6(folder.backup):
         pass
-    assert folder.restore("--to", after_c)[0] is None, "its last mark claims that time"
+    assert folder.restore("--to", after_c)[0] is None, "its last sync point claims that time"
     folder.log.write_bytes(folder.log.read_bytes()[:-FRAME_HEADER_SIZE])
     (folder.backup / "LOCK").unlink()
     folder.add_as_0_10()
@@ -243,12 +243,12 @@ def test_restore_and_verify_say_how_far_they_reach(folder):
         assert reach in folder.cli.ok("restore", source, "--dir", folder.root / str(number))
 
 
-@pytest.mark.parametrize("beyond_a_mark", [0, 30])
+@pytest.mark.parametrize("beyond_a_sync_point", [0, 30])
 @of_0_10
-def test_a_backup_that_was_cut_short_is_refused_and_names_what_it_has(folder, beyond_a_mark):
+def test_a_backup_that_was_cut_short_is_refused_and_names_what_it_has(folder, beyond_a_sync_point):
     size = folder.log.stat().st_size
     folder.add_as_0_10("cd")
-    folder.log.write_bytes(folder.log.read_bytes()[: size + beyond_a_mark])
+    folder.log.write_bytes(folder.log.read_bytes()[: size + beyond_a_sync_point])
     keys, error = folder.restore()
     assert keys is None and "lacks its end: positions 3 to 4" in error
     assert "--to restores up to position 1-2" in error

@@ -76,7 +76,7 @@ def test_what_a_weaker_session_has_seen_of_another_survives_a_crash(level):
         ):
             with connect(weaker(url, level)) as weak, server.session() as sql:
                 weak.put(b"first", b"")  # begins the epoch, and does the upkeep
-                # This is the state between another session's commit and its mark.
+                # This is the state between another session's commit and its watermark.
                 sql.execute("SET search_path = app; SET synchronous_commit = off")
                 sql.execute(
                     """WITH noted AS (INSERT INTO marram_history

@@ -541,7 +541,7 @@ def test_a_write_waits_for_the_standby_though_a_writer_that_does_not_wait_has_ma
         primary.session() as sql,
         connect(url) as db,
     ):
-        # As if a role with synchronous_commit = off had come between the commit and its mark.
+        # As if a role with synchronous_commit = off had come between the commit and its watermark.
         sql.execute("INSERT INTO app.marram_marks VALUES (%s)", [db.position.sequence + 1])
         standby.kill()
         assert not db.delete(b"k")  # what changes nothing waits for nothing

@@ -379,7 +379,7 @@ def test_a_server_that_lacks_a_setting_is_refused_with_its_name(url, monkeypatch
         marram.connect(url)
 
 
-def test_a_write_whose_mark_fails_is_in_doubt_and_readers_still_see_it(role, db, sql, schema):
+def test_a_write_whose_watermark_fails_is_in_doubt_and_readers_still_see_it(role, db, sql, schema):
     feed = db.watch(timeout=0)
     with marram.connect(role) as writer:
         sql.execute(f"REVOKE INSERT ON marram_marks FROM {schema}")
@@ -388,7 +388,7 @@ def test_a_write_whose_mark_fails_is_in_doubt_and_readers_still_see_it(role, db,
     assert (db.get(b"k"), [event.key for event in feed]) == (b"v", [b"k"])
 
 
-def test_a_feed_reads_past_a_large_commit_whose_mark_was_lost(db, sql):
+def test_a_feed_reads_past_a_large_commit_whose_watermark_was_lost(db, sql):
     begin = db.position
     db.put_many({b"other/%d" % number: b"" for number in range(1100)})
     db.put(b"k", b"v")

@@ -76,7 +76,7 @@ def test_elements_come_with_their_type_in_events_and_in_a_copy(running: Running,
     assert whole[1].value == copy[b"h"]
 
 
-def test_waiting_readers_of_one_prefix_share_the_work_for_a_change(
+def test_waiting_consumers_of_one_prefix_share_the_work_for_a_change(
     running: Running, client: Client, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(feed_tail, "events_of", events_of := Mock(wraps=feed_tail.events_of))
