@@ -551,7 +551,7 @@ def test_pauses_are_checked(client: Client) -> None:
 # -- COMMAND ---------------------------------------------------------------------------------------
 
 
-def test_command_describes_every_row_in_ten_fields(client: Client) -> None:
+def test_command_describes_every_command_in_ten_fields(client: Client) -> None:
     entries = client("COMMAND")
     assert len(entries) == client("COMMAND", "COUNT")
     subcommands = sum(len(entry[9]) for entry in entries)

@@ -208,7 +208,7 @@ def test_each_of_redis_s_commands_on_keys_is_measured_or_known_to_grow() -> None
         top.name
         for top in TABLE.values()
         if top.group not in ("marram", "pubsub", "scripting")
-        and any(row.keys[0] or row.find_keys for row in (top, *top.subcommands))
+        and any(declared.keys[0] or declared.find_keys for declared in (top, *top.subcommands))
     }
     assert on_keys - measured == {*LINEAR.split(), *MOVING.split()}
 

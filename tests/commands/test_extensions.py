@@ -213,16 +213,16 @@ def test_commitif_accepts_keys_spelled_like_its_keywords(server: InProcess) -> N
 )
 def test_malformed_batches_are_refused_and_have_no_keys(server: InProcess, command: bytes) -> None:
     assert refused(server.ask(*command.split())).startswith("ERR ")
-    row = lookup(b"commitif")
-    assert row is not None
-    assert row.key_indexes(command.split()) == []
+    declared = lookup(b"commitif")
+    assert declared is not None
+    assert declared.key_indexes(command.split()) == []
 
 
 def test_the_keys_of_a_batch_are_found() -> None:
-    row = lookup(b"commitif")
-    assert row is not None
+    command = lookup(b"commitif")
+    assert command is not None
     args = b"COMMITIF 2 a IFEQ a b IFNX 2 PUT c PUT 0 DEL d".split()
-    assert [args[at] for at in row.key_indexes(args)] == [b"a", b"b", b"c", b"d"]
+    assert [args[at] for at in command.key_indexes(args)] == [b"a", b"b", b"c", b"d"]
 
 
 # -- INCRAT ----------------------------------------------------------------------------------------

@@ -43,7 +43,7 @@ def test_names_are_found_in_any_case(spelling: bytes) -> None:
 
 
 @for_each(COMMANDS)
-def test_a_row_describes_its_command(command: Command) -> None:
+def test_a_declaration_describes_its_command(command: Command) -> None:
     assert command.summary.endswith(".")
     assert command.complexity
     assert command.group
@@ -138,7 +138,7 @@ def lacking(command: Command) -> list[str]:
 
 
 @for_each(COMMANDS)
-def test_a_row_that_writes_says_what_it_does_to_its_keys(command: Command) -> None:
+def test_a_command_that_writes_says_what_it_does_to_its_keys(command: Command) -> None:
     assert lacking(command) == []
 
 

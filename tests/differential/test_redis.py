@@ -30,7 +30,7 @@ pytestmark = [
 OWN = {b"scanrange", b"cas", b"commitif", b"incrat", b"sretain", b"delex"} | {
     command.name.encode() for command in hash_deadlines.COMMANDS
 }  # marram's alone, or of newer ones
-HERE = {b"scan", b"object"}  # control rows that belong to the data commands
+HERE = {b"scan", b"object"}  # control commands that belong to the data commands
 
 _COMMANDS = deep(10_000)
 _BATCH = 400
@@ -91,7 +91,7 @@ def _assert_same_state(redis: Connection, marram: InProcess, history: list[Comma
     marram.check()
 
 
-def test_rows_agree_with_command_info(redis: Connection) -> None:
+def test_declarations_agree_with_command_info(redis: Connection) -> None:
     """Arity, flags and key positions of each command that Redis has too."""
     commands = {
         name: command for name, command in TABLE.items() if not command.control or name in HERE

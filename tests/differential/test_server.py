@@ -34,9 +34,9 @@ _BATCH = 400
 def without_empty_keys(commands: list[Command]) -> list[Command]:
     """The same, with another key in place of the empty one, which marram refuses by contract."""
     for command in commands:
-        row = lookup(command[0])
-        if row is not None and row.accepts(len(command)):
-            for index in row.key_indexes(command):
+        declared = lookup(command[0])
+        if declared is not None and declared.accepts(len(command)):
+            for index in declared.key_indexes(command):
                 command[index] = command[index] or b"~"
     return commands
 

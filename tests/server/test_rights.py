@@ -25,7 +25,7 @@ from tests.server.serving import serving
 ADMIN = "admin dangerous"  # it changes the server or the cluster, or works on its files
 ANYONE = ""  # it changes only its own connection, and reveals no data
 
-# Each command that Redis lacks, with its categories other than @fast and @slow. The row's flags
+# Each command that Redis lacks, with its categories other than @fast and @slow. Its flags
 # "readonly", "write", "admin" and "blocking" give them.
 COMMANDS = {
     "acks": ANYONE,

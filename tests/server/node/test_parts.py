@@ -146,7 +146,7 @@ def test_a_closed_session_holds_no_reference_to_its_connection() -> None:
     world.close()
 
 
-# -- rows ------------------------------------------------------------------------------------------
+# -- the command table -----------------------------------------------------------------------------
 
 
 def test_spellings_are_cached_within_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
