@@ -339,6 +339,6 @@ def test_a_primary_that_serves_nothing_is_left_alone(site: Installation) -> None
     old, new = site.pair()
     role = old.server.node.replication
     role._refusals = lambda: ("MASTERDOWN stopped", "MASTERDOWN stopped")
-    old.call(lambda _: role._update_refusals())
+    old.call(lambda _: role.update_refusals())
     assert site.promote(new).text.endswith(" on)\n")
     assert info(old)["role"] == "master"

@@ -113,8 +113,8 @@ BUGS = {
     ),
     "a new primary serves a revoked user": _bug(
         "just_before_a_promotion",
-        "server/replication/state.py",
-        "self.node.users.row_changed()",
+        "server/replication/intake.py",
+        "self._node.users.row_changed()",
         "pass",
     ),
     "a late body keeps its user's former rights": _bug(

@@ -92,7 +92,7 @@ print(*sys.modules)
     done = bare(program, tmp_path)
     loaded = set(done.stdout.split())
 
-    assert "marram.server.replication.role" in loaded, done.stderr
+    assert "marram.server.replication.replication" in loaded, done.stderr
     unwanted = (
         "marram.api.client.",
         "marram.api.handle",

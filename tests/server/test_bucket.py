@@ -360,7 +360,7 @@ def test_a_shard_without_a_leader_uploads_the_rest_when_it_stops_or_says_that_it
         peer = "{}:{}".format(*first.address("frame"))
         nodes = [first]
         nodes += [stack.enter_context(serving(tmp_path / n, cluster=peer, **options)) for n in "23"]
-        members = first.server.node.replication.membership
+        members = first.server.node.member.membership
         until(lambda: len(members.roster.members.voting) == 3 and not members.roster.members.old)
         last = until(lambda: [n for n in nodes if n.server.node.replication.is_leading])[0]
         until(lambda: figures(last)["backup"]["last_ms"])
@@ -421,7 +421,7 @@ def test_a_cluster_keeps_one_series_and_its_nodes_are_seeded(
         others = [
             stack.enter_context(serving(tmp_path / name, cluster=peer, **options)) for name in "23"
         ]
-        members = first.server.node.replication.membership
+        members = first.server.node.member.membership
         until(lambda: len(members.roster.members.voting) == 3 and not members.roster.members.old)
         assert [figures(each)["replication"]["upstream"]["full_syncs"] for each in others] == [0, 0]
         ask(first, b"SET", b"b", b"2")

@@ -12,6 +12,7 @@ cdef class Traffic:
 cdef class Node(Pipeline):
     cdef public object on_shutdown
     cdef readonly object replication
+    cdef readonly object leadership_source
     cdef readonly object member
     cdef object _password
     cdef readonly object copies

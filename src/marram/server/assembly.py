@@ -45,12 +45,15 @@ from marram.server.node.settings import Settings
 from marram.server.node.units.libraries import Libraries
 from marram.server.node.units.scripts import Scripts
 from marram.server.node.units.transactions import Transactions
+from marram.server.replication.by_operator import ByOperator
+from marram.server.replication.leadership_source import LeadershipSource
 from marram.server.replication.record import read_ballot
 from marram.server.replication.replication import Replication
+from marram.server.replication.router import ServerRouter
 from marram.storage.store.store import Store
 
 if TYPE_CHECKING:
-    from marram.server.raft.member_replication import MemberReplication
+    from marram.server.raft.by_election import ByElection
 
 _TIMED_BELOW_US: Final = 1000
 """Constant-time commands are all timed only if the slow log's threshold is below this."""
@@ -124,8 +127,8 @@ class Node(Pipeline):
             store,
             self._make_password,
             self._upstream,
-            lambda: self.role.shows_cluster(self.session),
-            lambda: self.replication.cluster_mode,
+            lambda: self.router.shows_cluster(self.session),
+            lambda: self.router.cluster_mode,
         )
         self.parameters.on_change = self._settings_changed
         store.expiry.began_ms = lambda: self.now_ms
@@ -140,10 +143,15 @@ class Node(Pipeline):
         # The password that `users` was last told about, to detect a change.
         self._password: Password | None = settings.password
         self._context = make_context(self)
-        self.member: MemberReplication | None = self._make_member(cluster, other_shard)
-        """The same object as `replication` if this node is in a cluster; otherwise None."""
-        self.replication: Replication = self.member or Replication(self, self._count_rejected)
-        self.role = self.replication
+        self.member: ByElection | None = self._make_member(cluster, other_shard)
+        """The same object as `leadership_source` if this node is in a cluster; otherwise None."""
+        source = self.member or ByOperator(self, self._count_rejected)
+        self.leadership_source: LeadershipSource = source
+        self.replication: Replication = source.replication
+        self.role = source.replication
+        self.router = (
+            ServerRouter(source.replication) if self.member is None else self.member.router
+        )
         self._settings_changed()
         self._check_clocks()
         self.roles_changed()
@@ -177,16 +185,16 @@ class Node(Pipeline):
         self.libraries = Libraries(self, self.scripts)
         self.copies: Copies = Copies(self, self.libraries)
 
-    def _make_member(self, cluster: str | None, other_shard: str) -> MemberReplication | None:
+    def _make_member(self, cluster: str | None, other_shard: str) -> ByElection | None:
         if cluster is None:
             return None
         ballot = read_ballot(self.store.env, self.store.directory)
         if not cluster and ballot is None:
             return None
         # Imported here, so that other servers start without elections and shards.
-        from marram.server.raft.member_replication import MemberReplication
+        from marram.server.raft.by_election import ByElection
 
-        return MemberReplication(self, self._count_rejected, ballot, cluster, other_shard)
+        return ByElection(self, self._count_rejected, ballot, cluster, other_shard)
 
     def _count_rejected(self) -> int:
         return self.traffic.rejected_connections

@@ -18,7 +18,7 @@ If replicas must have the write first, a durable group is not committed yet, and
     a  Audience.advanced()       sends the group to the replicas (push.py); a shard's leader
                                  has done that before its sync, in Audience.send_ahead()
     b  acked()                   passes a replica's ack from replica_connection.py through
-                                 replication/role.py and replication/ack_levels.py to
+                                 replication/replication.py and replication/ack_levels.py to
                                  replication/acks.py, which computes how far enough replicas have
                                  got
     c  GroupCommit.set_bound()   moves `committed` up to there

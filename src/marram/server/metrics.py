@@ -42,7 +42,7 @@ from marram.version import __version__
 
 if TYPE_CHECKING:
     from marram.server.listeners.forward import Forwarder
-    from marram.server.raft.member_replication import MemberReplication
+    from marram.server.raft.by_election import ByElection
 
 # The last bucket ends at 2^24 us, which is 17 s.
 _LONGEST: Final = 25
@@ -408,7 +408,7 @@ _CACHE_COUNTERS: Final = {
 }
 
 
-def _about_shard(member: MemberReplication) -> Iterator[Metric]:
+def _about_shard(member: ByElection) -> Iterator[Metric]:
     membership, members = member.membership, member.figures.members()
     yield _gauge("group_leads", "1 if this node leads its shard, and serves.", membership.leads)
     yield _gauge("group_epoch", "The newest epoch known here.", membership.epoch)

@@ -51,7 +51,7 @@ def await_voters(running: Running, count: int) -> None:
 
 
 def _voters(server: Any) -> int:
-    members = server.node.replication.membership.roster.members
+    members = server.node.member.membership.roster.members
     return 0 if members.old else len(members.voting)
 
 
@@ -95,7 +95,7 @@ def _are_at_rest(*groups: Running) -> bool:
 
 
 def _shard(server: Any) -> Any:
-    return server.node.replication.membership.shard
+    return server.node.member.membership.shard
 
 
 def _await(holds: Callable[[], bool], failure: str) -> None:

@@ -110,7 +110,7 @@ def test_handles_find_the_successor_of_a_shard_whose_nodes_are_silent(shards, tm
         await_groups(first, 3)
         take(third, range(SLOTS // 2))
         await_rest(first, second, third)
-        shard = second.call(lambda server: server.node.replication.membership.shard.shard_id)
+        shard = second.call(lambda server: server.node.member.membership.shard.shard_id)
         ask(Target(*first.address()), b"CLUSTER", b"REMOVE", shard.hex().encode())
         second.stop()
 

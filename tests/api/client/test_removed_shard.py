@@ -67,7 +67,7 @@ def test_watches_and_queues_outlive_the_shard_that_the_url_names(tmp_path: Path,
         take(second, HIGH)
         await_rest(first, second)
         busy.put(b"a", b"0")  # only this handle's slot map is updated
-        shard = first.call(lambda server: server.node.replication.membership.shard.shard_id)
+        shard = first.call(lambda server: server.node.member.membership.shard.shard_id)
         ask(Target(*second.address()), b"CLUSTER", b"REMOVE", shard.hex().encode())
         running.close()
         for db in idle, busy:
@@ -183,7 +183,7 @@ def test_an_idle_handle_finds_the_slots_by_a_shard_of_its_url_that_had_none(tmp_
         take(new[0], LOW)
         take(new[1], HIGH)
         await_rest(old, *new)
-        shard = old.call(lambda server: server.node.replication.membership.shard.shard_id)
+        shard = old.call(lambda server: server.node.member.membership.shard.shard_id)
         ask(Target(*new[0].address()), b"CLUSTER", b"REMOVE", shard.hex().encode())
         old.stop()
 
@@ -221,7 +221,7 @@ def test_a_handle_that_has_watched_still_knows_the_other_shard_of_its_url(tmp_pa
             db.watch().close()  # which sorts the nodes by their shards
         take(new, range(SLOTS))
         await_rest(old, new)
-        shard = old.call(lambda server: server.node.replication.membership.shard.shard_id)
+        shard = old.call(lambda server: server.node.member.membership.shard.shard_id)
         ask(Target(*new.address()), b"CLUSTER", b"REMOVE", shard.hex().encode())
         old.stop()
         assert len(counting) == 0

@@ -96,7 +96,7 @@ class Lives:
 
     def leader(self, shard: Life) -> World | None:
         """Its leader, unless another node is in a later epoch."""
-        parts = {name: self.net.worlds[name].node.replication.membership for name in shard.nodes}
+        parts = {name: self.net.worlds[name].node.member.membership for name in shard.nodes}
         epoch = max(part.epoch for part in parts.values())
         leading = [name for name, part in parts.items() if part.leads and part.epoch == epoch]
         return self.net.worlds[leading[0]] if leading else None
@@ -155,14 +155,14 @@ class Lives:
         for shard in self.shards:
             leader = self.leader(shard)
             for world in (self.net.worlds[name] for name in shard.nodes):
-                if world is not leader and world.node.replication.membership.leads:
+                if world is not leader and world.node.member.membership.leads:
                     continue  # a server would hold its reply until it has heard that it is deposed
                 client = world.client()
                 reply = client("GET", key)
                 if reply is not PENDING and not isinstance(reply, ErrorReply):
                     answers.append((world, reply, client.reply_position))
                 client.close()
-        answers = [each for each in answers if each[0].node.replication.membership.leads]
+        answers = [each for each in answers if each[0].node.member.membership.leads]
         assert len(answers) <= 1, f"two shards answer for {key}"
         for world, reply, position in answers:
             value = None if reply is None else reply.decode()
@@ -187,7 +187,7 @@ class Lives:
                 self.ever[key].add(value)
                 self.rewritten.add(key)
             if reply in (OK, 0, 1):
-                part = world.node.replication.membership
+                part = world.node.member.membership
                 sent.append((key, value, world.store, client.reply_position, part, part.epoch))
             client.close()
         self.net.advance(self.rng.choice((1, 10, 100, 400, 1500)))
@@ -238,7 +238,7 @@ class Lives:
             for _ in range(2):
                 shard.nodes.append(self._address())
                 self.net.world(shard.nodes[-1], cluster=shard.nodes[0], machine=self._disk())
-            parts = [self.net.worlds[name].node.replication.membership for name in shard.nodes]
+            parts = [self.net.worlds[name].node.member.membership for name in shard.nodes]
             self.wait("joining", lambda: all(len(p.roster.members.voters) == 3 for p in parts))
 
     def retire(self) -> None:
@@ -356,7 +356,7 @@ class Lives:
         if free and len(self.strangers) < 2:
             self.strangers.append(self.rng.choice(free))
             world = self.net.world(self.strangers[-1], cluster="new", machine=self._disk())
-            self.wait("an election", lambda: world.node.replication.membership.leads)
+            self.wait("an election", lambda: world.node.member.membership.leads)
             for key in KEYS:
                 world.client()("SET", key, "foreign")
 

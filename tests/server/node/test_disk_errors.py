@@ -170,7 +170,7 @@ def test_a_failed_promotion_is_answered_and_can_be_repeated() -> None:
 
 def leaders(net: Net, names: str) -> list[World]:
     worlds = [net.worlds[name] for name in names]
-    return [world for world in worlds if world.node.replication.membership.leads]
+    return [world for world in worlds if world.node.member.membership.leads]
 
 
 @pytest.mark.parametrize("name", "bc")
@@ -244,7 +244,7 @@ def test_a_leader_counts_new_voters_although_it_could_not_read_its_slots(
     net = Net()
     leader = net.world("a", cluster="new")
     net.advance(1000)
-    membership = leader.node.replication.membership
+    membership = leader.node.member.membership
     load, rosters = Shard.load, [membership.roster]
 
     def fail_once_for_each_change(shard: Shard) -> None:
@@ -271,7 +271,7 @@ def test_a_read_error_in_a_round_of_gossip_is_reported_and_ends_no_connection(
 ) -> None:
     net = Net()
     net.world("a", cluster="new")
-    membership = net.world("b", cluster="new", beside="a").node.replication.membership
+    membership = net.world("b", cluster="new", beside="a").node.member.membership
     net.advance(1500)
     peers = list(membership.mesh.peers)
 

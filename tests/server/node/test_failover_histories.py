@@ -32,7 +32,7 @@ def cut_log(net: Net, world: World, *keys: str) -> None:
 
 def saved_keys(world: World) -> set[bytes]:
     keys = set()
-    for path in world.node.replication.diverged_files:
+    for path in world.node.replication.intake.diverged_files:
         with closing(world.env.open(path)) as file:
             keys |= {each[2] for it in LogDecoder(file, read_header(file)) for each in it.changes}
     return keys

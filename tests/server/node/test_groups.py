@@ -39,7 +39,7 @@ def net() -> Iterator[Net]:
 
 
 def membership(net: Net, name: str) -> Any:
-    return net.worlds[name].node.replication.membership
+    return net.worlds[name].node.member.membership
 
 
 def leader(net: Net) -> str:

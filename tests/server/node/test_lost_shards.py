@@ -143,8 +143,8 @@ def test_a_node_asks_again_if_the_leader_that_admitted_it_falls_silent(net: Net)
     others = [net.world(name, cluster="a") for name in "bc"]
     net.advance(2500)
     net.delay_ms = lambda: 5
-    joining = net.world("n", cluster="b").node.replication.membership
-    while joining.node_id not in leader.node.replication.membership.roster.members.all_nodes:
+    joining = net.world("n", cluster="b").node.member.membership
+    while joining.node_id not in leader.node.member.membership.roster.members.all_nodes:
         net.advance(1)
     for wire in net.wires:
         if wire.peer.host is leader and wire.host in others:
@@ -175,7 +175,7 @@ def test_a_cluster_that_is_founded_from_a_backup_replaces_no_shard(net: Net) -> 
     net.stop("c")
     net.world("a", machine=net.worlds.pop("c").machine)
     net.advance(5000)
-    assert list(shard(net, "b").slot_map.present) == [a.world.node.replication.membership.shard_id]
+    assert list(shard(net, "b").slot_map.present) == [a.world.node.member.membership.shard_id]
     assert not shard(net, "a").slot_map.groups
 
 
@@ -513,7 +513,7 @@ def leader_among(net: Net, names: str) -> Client:
     """Return as soon as one of these nodes leads."""
     for _ in range(1000):
         for world in map(net.worlds.get, names):
-            if world.node.replication.membership.leads:
+            if world.node.member.membership.leads:
                 return world.client()
         net.advance(10)
     raise AssertionError("no node leads")

@@ -214,7 +214,7 @@ def test_a_move_finds_the_new_leader_of_its_source_within_two_seconds(
     else:
         vanish(net, "a", is_silent=change == "silence")
     b("CLUSTER", "TAKE", "0-99")
-    while not any(each.node.replication.membership.leads for each in followers):
+    while not any(each.node.member.membership.leads for each in followers):
         net.advance(10)
     net.advance(2000)
     assert len(shard(net, "b").own) == 100
@@ -229,7 +229,7 @@ def delete_a_range(net: Net, name: str) -> None:
 
 
 def change_the_leader(net: Net) -> None:
-    membership = net.worlds["b"].node.replication.membership
+    membership = net.worlds["b"].node.member.membership
     membership.observe_epoch(membership.epoch + 1)
 
 

@@ -201,7 +201,7 @@ def test_a_member_votes_but_does_not_campaign_while_it_loads(
     net: Net, late: World, watch: Watch
 ) -> None:
     first, other = net.worlds["a"], net.worlds["b"]
-    member = late.node.replication.membership
+    member = late.node.member.membership
 
     def check_load() -> None:
         told_to, now_ns = TimeoutNow(member.epoch), late.machine.monotonic_ns()
@@ -222,5 +222,5 @@ def test_a_member_votes_but_does_not_campaign_while_it_loads(
     net.advance(2000)
 
     assert passed == ["trial", "load"]
-    assert other.node.replication.membership.leads
+    assert other.node.member.membership.leads
     assert not member.election.is_loading

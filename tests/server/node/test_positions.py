@@ -55,7 +55,7 @@ def test_only_a_leader_serves_the_position_of_another_shard(net: Net) -> None:
     own, other = (clients[name]("POSITION", "NAMED").decode() for name in "ab")
     bare, _, name = other.partition("@")
     assert name == shard(net, "b").name
-    assert net.worlds["b"].node.replication.position_text(net.worlds["b"].store.committed) == other
+    assert net.worlds["b"].node.router.position_text(net.worlds["b"].store.committed) == other
     assert clients["r"]("GET", "k") == b"old"
     for position in other, f"{name}:{bare}", f"{bare}@":
         assert clients["r"].error("WAITPOS", position, 1).startswith("READONLY "), position
@@ -89,7 +89,7 @@ def test_a_store_without_other_shards_gives_bare_positions_and_refuses_names(net
         client = world.client()
         client("SET", "k", "v")
         net.settle()
-        assert world.node.replication.position_text(1) == f"{world.store.epoch}-1"
+        assert world.node.router.position_text(1) == f"{world.store.epoch}-1"
         assert client("WAITPOS", client("POSITION", "NAMED"), 1) == 1
         assert client.error("WAITPOS", "1-1@212f86574017", 1).startswith("NOPOSITION ")
 
@@ -117,13 +117,13 @@ def test_a_node_gives_no_names_until_it_has_met_every_member(net: Net) -> None:
         net.world(name, cluster="a")
     net.advance(3000)
     net.stop("c")
-    assert net.worlds["b"].node.replication.peers_read_names
-    replication = net.restart("b", cluster="a").node.replication
+    assert net.worlds["b"].node.router.peers_read_names
+    router = net.restart("b", cluster="a").node.router
     net.advance(1000)
-    assert not replication.peers_read_names
+    assert not router.peers_read_names
     net.world("c", cluster="a", machine=net.worlds["c"].machine)
     net.advance(1000)
-    assert replication.peers_read_names
+    assert router.peers_read_names
 
 
 def test_a_malformed_position_is_refused() -> None:

@@ -23,7 +23,7 @@ def shard(net: Net) -> list[World]:
     """The leader and its two followers."""
     worlds = [net.world("a", cluster="new"), *(net.world(name, cluster="a") for name in "bc")]
     net.advance(2000)
-    assert len(worlds[0].node.replication.membership.roster.members.voters) == 3
+    assert len(worlds[0].node.member.membership.roster.members.voters) == 3
     return worlds
 
 
@@ -99,7 +99,7 @@ def test_a_follower_that_reconnects_keeps_what_the_leader_has_not_synced_yet(net
     net.advance(300)
     assert follower.node.replication.upstream_connection.is_streaming
     assert follower.store.last == position
-    assert not follower.node.replication.diverged_files
+    assert not follower.node.replication.intake.diverged_files
 
 
 def test_every_follower_shows_each_write_at_once_though_it_was_slow_before(net: Net) -> None:

@@ -50,16 +50,16 @@ def begin(net: Net, names: str) -> dict[str, Client]:
 
 
 def shard(net: Net, name: str) -> Any:
-    return net.worlds[name].node.replication.membership.shard
+    return net.worlds[name].node.member.membership.shard
 
 
 def shard_leader(net: Net, name: str) -> Any:
-    return net.worlds[name].node.replication.membership.shard_leader
+    return net.worlds[name].node.member.membership.shard_leader
 
 
 def is_held(net: Net, name: str) -> bool:
     """Whether a leader holds commands back."""
-    return bool(net.worlds[name].node.replication.membership.why_held())
+    return bool(net.worlds[name].node.member.membership.why_held())
 
 
 def move(net: Net, client: Client, slots: str) -> None:
@@ -248,7 +248,7 @@ def test_a_key_deleted_while_the_target_changes_its_leader_stays_deleted(net: Ne
     assert clients["a"]("DEL", "{k}1") == 1
     net.heal()
     net.advance(20_000)
-    leader = next(name for name in "cd" if net.worlds[name].node.replication.membership.leads)
+    leader = next(name for name in "cd" if net.worlds[name].node.member.membership.leads)
     assert shard(net, leader).own == ALL_SLOTS
     assert net.worlds[leader].client()("KEYS", "*") == [b"{k}2"]
 
@@ -260,7 +260,7 @@ def test_orphaned_keys_are_swept_despite_a_change_of_leader(net: Net) -> None:
     giver = shard(net, "a")
     while not shard_leader(net, "a")._sweeper._slots:
         net.advance(1)
-    membership = net.worlds["a"].node.replication.membership
+    membership = net.worlds["a"].node.member.membership
     membership.observe_epoch(membership.epoch + 1)  # it steps down, and is elected again
     net.advance(5000)
     assert not giver.moves.orphaned
@@ -276,7 +276,7 @@ def test_slots_that_the_source_may_have_given_arrive_despite_a_cancel(net: Net) 
         net.advance(1)
     restart(net, "b")
     again = net.crash("b", 1, 1)
-    while not again.node.replication.membership.leads:
+    while not again.node.member.membership.leads:
         net.advance(1)
     assert again.client()("CLUSTER", "TAKE", "NOTHING") == OK
     net.advance(10_000)
@@ -641,9 +641,7 @@ class Story:
 
     def leaders(self) -> list[str]:
         """Who leads, of each group that has a leader."""
-        return [
-            name for name in self.names if self.net.worlds[name].node.replication.membership.leads
-        ]
+        return [name for name in self.names if self.net.worlds[name].node.member.membership.leads]
 
     def find(self, key: str) -> Client | None:
         """A client of the member that answers for a key, as clients find it; None: nobody does."""
@@ -667,7 +665,7 @@ class Story:
             if client is None:
                 self.net.advance(100)
                 continue
-            epoch = client.world.node.replication.membership.epoch
+            epoch = client.world.node.member.membership.epoch
             self.written += 1
             value = str(self.written)
             reply = client("SET", key, value)
@@ -679,7 +677,7 @@ class Story:
         self.net.advance(rng.choice((1, 10, 50, 300)))
         for key, value, world, position, epoch in sent:
             is_there = self.net.worlds.get(world.name) is world
-            part = world.node.replication.membership
+            part = world.node.member.membership
             if is_there and position <= world.store.committed and part.epoch == epoch:
                 self.kept[key] = value
                 self.acknowledged.setdefault(key, []).extend([value] * is_watched)
@@ -711,9 +709,7 @@ class Story:
         for first, names in self.groups.items():
             leading = [name for name in self.leaders() if name in names]
             if leading:
-                newest = max(
-                    leading, key=lambda n: self.net.worlds[n].node.replication.membership.epoch
-                )
+                newest = max(leading, key=lambda n: self.net.worlds[n].node.member.membership.epoch)
                 own = shard(self.net, newest).own
                 assert not owned & own, f"{len(owned & own)} slots have two owners, {first}"
                 owned |= own
@@ -770,7 +766,7 @@ class Story:
             len(shard(self.net, name).slot_map.present) == len(self.groups) - 1
             and len(part.roster.members.voting) == len(self.groups[name])
             for name in self.groups
-            for part in [self.net.worlds[name].node.replication.membership]
+            for part in [self.net.worlds[name].node.member.membership]
         )
 
 
@@ -1004,7 +1000,7 @@ def test_a_notification_of_another_shard_is_lost_only_with_the_subscribers_conne
     net: Net, trouble: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def break_connections() -> None:
-        net.worlds["a"].node.replication.membership.mesh.close_all("it broke")
+        net.worlds["a"].node.member.membership.mesh.close_all("it broke")
 
     writer = begin(net, "ab")["a"]
     for name in "cd":
@@ -1024,7 +1020,7 @@ def test_a_notification_of_another_shard_is_lost_only_with_the_subscribers_conne
         break_connections()
     elif trouble == "not relayed":
         for name in "bcd":
-            for peer in net.worlds[name].node.replication.membership.mesh.reached():
+            for peer in net.worlds[name].node.member.membership.mesh.reached():
                 monkeypatch.setattr(peer, "unsent_bytes", lambda: UNSENT_MAX)
     net.delay_ms = lambda: 50 * (trouble in ("in flight", "sender restarted"))
     writer("SET", "second", "v")

@@ -42,13 +42,13 @@ def test_a_replica_returns_to_its_loop_while_it_catches_up(net, monkeypatch, is_
         data = b"".join(data for _, data in wire.inbox)
         wire.inbox.clear()
         wire.arrives(data)
-    write_frame = replica.node.replication.write_frame
+    write_frame = replica.node.replication.intake.write_frame
 
     def write_slowly(frame):
         replica.machine.advance(TURN_MS // 4)
         write_frame(frame)
 
-    monkeypatch.setattr(replica.node.replication, "write_frame", write_slowly)
+    monkeypatch.setattr(replica.node.replication.intake, "write_frame", write_slowly)
     wire.resume()
     # Like uvloop, this turn reads the socket until it is empty or paused.
     while wire.deliver():
@@ -72,6 +72,6 @@ def test_a_new_leader_reads_only_the_end_of_its_log(net, monkeypatch):
     successor.store.env.read_bytes = 0
     leader.client()("CLUSTER", "HANDOVER", successor.node.replication.node_id.hex())
     net.advance(500)
-    assert successor.node.replication.membership.leads
+    assert successor.node.member.membership.leads
     assert behind.store.committed == successor.store.last
     assert 0 < successor.store.env.read_bytes < 400_000

@@ -336,7 +336,7 @@ def test_the_step_that_removes_a_user_from_a_replica_ends_its_sessions(
         primary.client()("REPLICAOF", "NO", "ONE")
         net.settle()
         ann = as_user(replica, "~*", "+@all")
-        replica.node.replication.follow("b", 1001)
+        replica.node.leadership_source.follow("b", 1001)
     else:
         as_user(primary, "~*", "+@all")
         net.settle()

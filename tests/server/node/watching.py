@@ -70,7 +70,7 @@ class Watcher:
             told = read_topology(
                 {b"mode": b"cluster"}, client("CLUSTER", "MYID"), client("CLUSTER", "SLOTS")
             )
-            part = world.node.replication.membership
+            part = world.node.member.membership
             if not part.leads:
                 raise Redirected("no", part.address_of(part.leader).get("resp"))
             self._groups.learn(told, route)

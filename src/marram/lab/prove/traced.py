@@ -30,8 +30,8 @@ from marram.cluster.raft.election import (
 )
 from marram.cluster.replication import effects
 from marram.cluster.replication.messages import Ack, Ready
-from marram.server.raft.member_replication import MemberReplication
 from marram.server.raft.membership import Membership
+from marram.server.replication.replication import Replication
 from marram.server.replication.upstream_connection import UpstreamConnection
 
 
@@ -41,6 +41,8 @@ class _Tracer:
         # The epoch in which each connection to a leader was first seen.
         self._links: WeakKeyDictionary[UpstreamConnection, int] = WeakKeyDictionary()
         self._last: dict[str, tuple[Any, ...]] = {}
+        # The process has one node. This is its Membership, once that has been opened.
+        self._member: Membership | None = None
 
     def _write(self, member: Membership, kind: str, other: bytes = b"", *numbers: int) -> None:
         """Write an event, unless it repeats the last one of its kind."""
@@ -50,6 +52,7 @@ class _Tracer:
             os.write(self._fd, b"\n" + json.dumps([time.monotonic(), *event]).encode())
 
     def started(self, member: Membership) -> None:
+        self._member = member
         self._write(member, "start", member.node_id, bool(member.election._vote))
 
     def stepped(self, member: Membership, todo: list[Effect], *_: object) -> None:
@@ -70,14 +73,13 @@ class _Tracer:
                 case StepDown():
                     self._write(member, "rest")
 
-    def committed(self, replication: MemberReplication) -> None:
-        member = replication.membership
-        if member.leads:
-            self._write(member, "commit", b"", replication.node.store.committed)
+    def committed(self, _: Replication | Membership) -> None:
+        if (member := self._member) is not None and member.leads:
+            self._write(member, "commit", b"", member.replication.node.store.committed)
 
     def replied(self, link: UpstreamConnection, todo: list[effects.Effect]) -> None:
-        assert isinstance(link._replication, MemberReplication)
-        member = link._replication.membership
+        member = self._member
+        assert member is not None
         epoch = self._links.setdefault(link, member.epoch)
         for effect in todo:
             match effect:
@@ -102,10 +104,10 @@ if __name__ == "__main__":
     tracer = _Tracer()
     _before(Membership, "open", tracer.started)
     _before(Membership, "_step", tracer.stepped)
-    _before(MemberReplication, "advanced", tracer.committed)
-    _before(MemberReplication, "_committed_moved", tracer.committed)
+    _before(Replication, "advanced", tracer.committed)
+    _before(Replication, "_committed_moved", tracer.committed)
     # A new leader releases its held commands in update_hold(), so trace its first commit there,
     # before any reply.
-    _before(Membership, "update_hold", lambda member: tracer.committed(member.replication))
+    _before(Membership, "update_hold", tracer.committed)
     _before(UpstreamConnection, "do", tracer.replied)
     main()

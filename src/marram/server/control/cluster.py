@@ -29,9 +29,9 @@ from marram.server.node.key_slots import OWN_CLIENT
 
 # These imports are for types only, so that a server outside a cluster does not load raft/.
 if TYPE_CHECKING:
+    from marram.server.raft.by_election import ByElection
     from marram.server.raft.descriptions import GroupMember, ShardMembers
     from marram.server.raft.figures import Figures
-    from marram.server.raft.member_replication import MemberReplication
     from marram.server.raft.membership import Membership
 
 _SLICE: Final = knob("commands.cluster.slice", 1000)
@@ -40,7 +40,7 @@ MASTER_NAME: Final = b"mymaster"
 """The default master name of Sentinel clients. Queries accept any name; events use this one."""
 
 
-def _member(context: Context) -> MemberReplication:
+def _member(context: Context) -> ByElection:
     member = context.node.member
     if member is None:
         raise CommandError(_DISABLED)
@@ -58,7 +58,7 @@ def _figures(context: Context) -> Figures:
 def _shown_shards(context: Context) -> list[ShardMembers]:
     """Return all shards. Raises CommandError if Redis Cluster is hidden from this client."""
     member = _member(context)
-    if not member.shows_cluster(context.session):
+    if not member.router.shows_cluster(context.session):
         # A node without data does not know the mode yet, so its client must try another node.
         if not member.membership.roster.members.all_nodes:
             raise CommandError("CLUSTERDOWN this node has not joined its cluster yet")

@@ -47,7 +47,7 @@ def _forwarded(context: Context, args: Args) -> Answer:
     def with_position(reply: Reply, sequence: int) -> Reply:
         if isinstance(reply, ErrorReply):
             return reply
-        position = node.replication.position_text(sequence or node.store.committed)
+        position = node.router.position_text(sequence or node.store.committed)
         if isinstance(reply, bytes) and 0 < most_bytes < len(reply):
             reply = len(reply)
         return [reply, position.encode()]

@@ -401,7 +401,7 @@ def _error_stats(node: Node) -> Fields:
 
 
 def _cluster(node: Node) -> Fields:
-    return {"cluster_enabled": int(node.role.shows_cluster(node.session))}
+    return {"cluster_enabled": int(node.router.shows_cluster(node.session))}
 
 
 def _keyspace(node: Node) -> Fields:

@@ -22,15 +22,24 @@ from marram.server.control.context import Context
 from marram.server.node.deferred import Answer
 from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.replication import figures
+from marram.server.replication.by_operator import ByOperator
 from marram.server.replication.shard_copy import share_of
 
 _REPLICAS_MAX: Final = 1000
 
 
+def _operator(context: Context) -> ByOperator:
+    """Return the source of leadership that an operator controls. Raises CommandError."""
+    source = context.node.leadership_source
+    if not isinstance(source, ByOperator):
+        raise CommandError("ERR this server is in a cluster, whose nodes elect their leader")
+    return source
+
+
 def _replicaof(context: Context, args: Args) -> Answer:
     """REPLICAOF host port, REPLICAOF NO ONE: answered once the role is durable."""
     if args[1].lower() == b"no" and args[2].lower() == b"one":
-        return context.node.replication.promote()
+        return _operator(context).promote()
     port = integer(args[2], "ERR Invalid master port")
     if not 0 < port < 65536:
         raise CommandError("ERR Invalid master port")
@@ -40,7 +49,7 @@ def _replicaof(context: Context, args: Args) -> Answer:
         host = ""
     if not host or not host.isprintable() or " " in host:
         raise CommandError("ERR Invalid master host")
-    return context.node.replication.follow(host, port)
+    return _operator(context).follow(host, port)
 
 
 def _role(context: Context, args: Args) -> Reply:

@@ -129,7 +129,7 @@ class Call:
     def position_text(self) -> str:
         """Return `position` as a reply names it; before any command, the newest committed one."""
         sequence = self.position or self._committer.positions.committed
-        return self._forwarded_at or self._node.replication.position_text(sequence)
+        return self._forwarded_at or self._node.router.position_text(sequence)
 
     def is_blocked(self) -> bool:
         """Whether a deferred command has yet to get its reply."""
@@ -230,7 +230,7 @@ class Call:
             or self._session.user.denies(entry.command, args)
         ):
             return None
-        text = node.role.redirect(self._session, entry, args)
+        text = node.router.redirect(self._session, entry, args)
         return ErrorReply(text) if text.startswith(_REDIRECTIONS) else None
 
     def is_redirection(self, reply: Reply) -> bool:
@@ -550,7 +550,7 @@ class Calls:
     @property
     def gives_marks(self) -> bool:
         """Whether events' positions may have marks: no peer is of a release that refuses them."""
-        return self._node.replication.peers_read_names
+        return self._node.router.peers_read_names
 
     async def wait_for_turn(self) -> None:
         """Wait until a turn of the loop has time for a long step (rule turns-end-in-time).

@@ -49,7 +49,7 @@ from marram.server.control.snapshots import NO_SNAPSHOT
 from marram.server.listeners.operations import Rows, Span
 from marram.server.listeners.refused import Refused, refused_by
 from marram.server.node.session import AckRequest
-from marram.server.raft.member_replication import MemberReplication
+from marram.server.raft.by_election import ByElection
 from marram.server.sockets.budget import forwarded_max
 from marram.server.tls import Tls
 
@@ -98,7 +98,7 @@ class Forwarder:
     requests: how many requests it has forwarded so far.
     """
 
-    def __init__(self, member: MemberReplication, maxclients: int, tls: Tls | None) -> None:
+    def __init__(self, member: ByElection, maxclients: int, tls: Tls | None) -> None:
         self.requests = 0
         self._member = member
         self._tls = None if tls is None else GivenTls(context=lambda: tls.thread_link)
@@ -207,7 +207,7 @@ class Forwarder:
             *nodes[0], user=login[0], password=password, others=tuple(nodes[1:]), tls=self._tls
         )
         # A leader must have the time to report a missed ack level itself.
-        ack_timeout_s = self._member.node.settings.replication.ack_timeout_ms / 1000
+        ack_timeout_s = self._member.replication.node.settings.replication.ack_timeout_ms / 1000
         return _Client(target, max(_TIMEOUT_S, 2 * ack_timeout_s), self)
 
 

@@ -360,7 +360,7 @@ class Pipeline(Runner):
         if self.scripts.is_busy and not _runs_during_script(entry, args):
             return self.scripts.busy_refusal
         is_routed = self.is_member or self.needs_checks
-        refusal = self.role.redirect(session, entry, args) if is_routed else ""
+        refusal = self.router.redirect(session, entry, args) if is_routed else ""
         failure = self.store.failure
         if (
             failure is not None
@@ -462,7 +462,7 @@ class Pipeline(Runner):
         self.needs_checks = (
             self.clients.paused
             or bool(self.role.read_refusal)
-            or self.role.redirects_clients
+            or self.router.redirects_clients
             or self.scripts.is_busy
             or bool(self.large_values.moving)
             or self.closed

@@ -27,6 +27,7 @@ cdef class NodeState:
     cdef readonly tuple disk_refusal
     cdef readonly object loop
     cdef readonly object role
+    cdef readonly object router
     cdef public Execution execution
     cdef public Session script_caller
     cdef list _readers

@@ -8,7 +8,8 @@ their fields and methods in C. A part is given the lowest layer that has what it
     Runner     (runner.py)     runs a handler, and writes its batch; for EXEC, scripts and MIGRATE
     NodeState                  for all other parts
 
-Replication and the shard are above the pipeline. The layers below see them only as a NodeRole.
+Replication and the shard are above the pipeline. The layers below see them only as a NodeRole and a
+Router.
 
 Not here: the state of one client (session.py), and that of one feature (features/).
 Threading: the node's thread.
@@ -68,9 +69,27 @@ class NodeRole(Protocol):
     def has_peers(self) -> bool:
         """Whether this node is in a cluster, is a replica, or has one."""
 
+    def level_of(self, session: Session) -> AbstractContextManager[None]:
+        """Return a context that applies the session's ack level to writes. Raises CommandError."""
+
+    def behind_bytes(self, sequence: int) -> int:
+        """About how many bytes of the log are after a position."""
+
+
+class Router(Protocol):
+    """Which node serves a command, and what clients see of the cluster.
+
+    A node of a cluster has a ClusterRouter (raft/router.py). Any other server has a ServerRouter
+    (replication/router.py).
+    """
+
     @property
     def redirects_clients(self) -> bool:
         """Whether this node is in a cluster and does not lead, or is a replica of one shard."""
+
+    @property
+    def cluster_mode(self) -> str:
+        """The cluster mode that is in force; outside a cluster, the option's value."""
 
     def shows_cluster(self, session: Session) -> bool:
         """Whether a client sees a node of Redis Cluster, with its slot map and its redirects."""
@@ -81,11 +100,18 @@ class NodeRole(Protocol):
     def uses_foreign_key(self, entry: CommandEntry, args: list[bytes]) -> bool:
         """Whether a command in a script uses a key of another shard."""
 
-    def level_of(self, session: Session) -> AbstractContextManager[None]:
-        """Return a context that applies the session's ack level to writes. Raises CommandError."""
+    @property
+    def peers_read_names(self) -> bool:
+        """Whether all servers linked to this one accept positions with marks and names.
 
-    def behind_bytes(self, sequence: int) -> int:
-        """About how many bytes of the log are after a position."""
+        A client may take a position to any of them, and a server of 0.10.0 refuses these forms.
+        """
+
+    def position_text(self, sequence: int) -> str:
+        """Return a batch's position for a reply: with its shard's name, if there are several."""
+
+    def refusal_of_position(self) -> str:
+        """The error for a position that does not name this shard; "" if reads need no wait."""
 
 
 class Execution:
@@ -130,6 +156,7 @@ class NodeState:
     # The subclass Node (server/assembly.py) sets these.
     clients: Clients
     role: NodeRole
+    router: Router
 
     def __init__(
         self, store: Store, settings: Settings, env: Env, loop: Loop, commands: CommandTable

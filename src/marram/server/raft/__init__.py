@@ -6,7 +6,7 @@ The election:
 
     membership.py           Membership: carries out what the election decides; start reading here
     member.py               the state that it shares with its parts
-    member_replication.py   the node's role: replication, as an election changes it
+    by_election.py          the election as the node's source of leadership
     leadership.py           the state of a leader, which a step down drops
     transfer.py             how a leader hands over
     health.py               which members could accept writes
@@ -29,7 +29,8 @@ The connections between nodes:
 
 What clients and operators see:
 
-    routing.py              redirecting clients: MOVED, CLUSTERDOWN
+    router.py               which commands run here, and how positions are written
+    routing.py              the rules of its redirects: MOVED, CLUSTERDOWN
     sentinel.py             making clients leave a former leader without a redirect
     figures.py              what CLUSTER and `marram cluster status` report
     descriptions.py         shards and nodes, as they are described to clients

@@ -32,7 +32,7 @@ from marram.foundation.coding.batch import Batch, Change
 from marram.server.raft.leadership import Leadership, SlotLeader
 from marram.server.replication.record import Ballot
 from marram.server.replication.replica_connection import ReplicaConnection
-from marram.server.replication.role import ServerRole
+from marram.server.replication.replication import Replication
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -48,7 +48,7 @@ Arguments = TypeVarTuple("Arguments")
 class MemberState:
     """This node's ballot, the roster of its shard, and the state of the election."""
 
-    def __init__(self, replication: ServerRole, ballot: Ballot | None, contact: str) -> None:
+    def __init__(self, replication: Replication, ballot: Ballot | None, contact: str) -> None:
         """ballot: the content of the file `member`; None if this node is not a member yet.
 
         contact: "host:port" of a member of the shard to join; several of them with commas between,

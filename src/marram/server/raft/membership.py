@@ -1,9 +1,8 @@
 """A node as a member of its shard: the shell that carries out the election's effects.
 
 Membership passes messages and ticks to the Election. It persists the votes in the file `member`,
-and calls ServerRole (role.py) to lead, follow or step down. It also reads the membership row from
-the log, and sets the heartbeat that reads wait for. docs/internals/raft.md maps all this to Raft's
-paper.
+and calls Replication to lead, follow or step down. It also reads the membership row from the log,
+and sets the heartbeat that reads wait for. docs/internals/raft.md maps all this to Raft's paper.
 
 * Effects are carried out in order, and StepDown at once: the link is closed, writes are refused and
   `committed` stops advancing before a vote for another node is persisted (rule step-down-first).
@@ -21,8 +20,9 @@ or from any member that it reaches. Until then it cannot be elected: in each maj
 that it knows of, one has a newer log.
 
 Not here: the election's rules (cluster/raft/election.py); what leading and following do to the
-store (role.py); the connections (mesh.py); redirecting clients (routing.py); changing the members
-(reconfiguration.py); handing over (transfer.py); becoming a member (founding.py, joining.py).
+store (replication/replication.py); the connections (mesh.py); redirecting clients (routing.py);
+changing the members (reconfiguration.py); handing over (transfer.py); becoming a member
+(founding.py, joining.py).
 Threading: the thread that owns the node. Background threads (Work) persist votes and raise epochs.
 """
 
@@ -89,7 +89,7 @@ from marram.server.raft.reconfiguration import Reconfiguration
 from marram.server.raft.recover import stored_contact
 from marram.server.raft.transfer import Transfer
 from marram.server.replication.record import Ballot, why_removed, write_ballot
-from marram.server.replication.role import ServerRole
+from marram.server.replication.replication import Replication
 from marram.server.replication.shard_copy import MEMBERS_KEY, read_row
 from marram.server.sharding.broadcast import Broadcast
 from marram.server.sharding.shard import Shard
@@ -115,7 +115,7 @@ class Membership(MemberState):
 
     def __init__(
         self,
-        replication: ServerRole,
+        replication: Replication,
         problems: Problems,
         ballot: Ballot | None,
         contact: str,
@@ -551,7 +551,7 @@ class Membership(MemberState):
     def _lead(self, role: Lead) -> None:
         self.elections += 1
         try:
-            self.replication.lead()
+            self.replication.lead(self.rules)
         except Error as error:
             self._cannot_lead(role, error)
             return

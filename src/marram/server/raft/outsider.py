@@ -14,7 +14,7 @@ from typing import Final
 from marram.cluster.raft.member_messages import NO_SHARD, Expected, Introduction, Reception
 from marram.cluster.replication.messages import Code, Refusal
 from marram.server.raft.peers import Peer
-from marram.server.replication.role import ServerRole
+from marram.server.replication.replication import Replication
 
 NOT_A_NODE: Final = "this server is not a node of a cluster"
 # The connection is closed after this time, so that the other node redials and notices if this
@@ -27,7 +27,7 @@ class Outsider:
 
     shard_id = NO_SHARD
 
-    def __init__(self, replication: ServerRole) -> None:
+    def __init__(self, replication: Replication) -> None:
         self.replication = replication
         self.node_id = replication.node_id
 

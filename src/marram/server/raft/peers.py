@@ -53,7 +53,7 @@ from marram.foundation.protocol.resp_client import encode_command
 from marram.server.replication.address import read_addresses
 from marram.server.replication.admission import own_secret
 from marram.server.replication.hooks import LinkTransport, Mismatch
-from marram.server.replication.role import ServerRole
+from marram.server.replication.replication import Replication
 from marram.version import CANNOT_MIX, HOW_TO_UPGRADE, is_too_old, version_in
 
 _logger = logging.getLogger("marram.server.node")
@@ -70,7 +70,7 @@ _QUESTION: Final = NUMBER_MAX
 class Identity(Protocol):
     """This end of a connection, as it introduces itself (member.py, outsider.py)."""
 
-    replication: ServerRole
+    replication: Replication
     node_id: bytes
 
     @property

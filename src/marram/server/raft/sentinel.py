@@ -82,7 +82,7 @@ class Sentinel:
 
     def withholds(self, session: Session, error: ErrorReply) -> bool:
         """Whether rule close-instead-of-redirect applies to an error. If so, the log says why."""
-        if self._node.role.shows_cluster(session):
+        if self._node.router.shows_cluster(session):
             return False
         cause = error.text.removeprefix(exec_abort(""))
         serves = self._membership.leads and self._node.store.failure is None

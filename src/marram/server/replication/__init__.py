@@ -1,16 +1,18 @@
 """A primary and its replicas: marram.cluster's log shipping, on a store.
 
-role.py                 ServerRole: a node's role, its links, and what it refuses
-replication.py          Replication: that role, as commands and the server see it
-state.py                what all links share
-hooks.py                what it needs of the server around it
+leadership_source.py    what decides whether a node leads: an operator or an election
+replication.py          Replication: a node's links, and what its role refuses
+by_operator.py          the source of leadership outside a cluster: --replica-of, REPLICAOF
+router.py               which commands a server outside a cluster runs
+hooks.py                what the links need of the server around it
 admission.py            whether a further replica is accepted
 replica_connection.py   the link to a replica, at its upstream
 trial.py                whether a new upstream can ever be followed
 upstream_connection.py  the link to the upstream, at a replica
+intake.py               applying and counting the batches that a replica receives
 kept_writes.py          which batches a replica keeps if its primary has lost them
 witnesses.py            which replicas contradict this primary, so that it serves nothing
-chain.py                how a replica further down a chain contradicts the primary
+chain.py                how a replica contradicts the primary, also through a chain
 bucket_link.py          the link to a primary's backups, at a replica
 push.py                 when new batches are sent to which replica
 ack_levels.py           the commit bound, and the waits for replicas

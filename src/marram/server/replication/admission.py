@@ -16,11 +16,10 @@ from marram.cluster.replication.primary import FeedOptions, Host, ReplicaFeed
 from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
 from marram.server.node.settings import UNAUTHENTICATED_MAX, Settings
-from marram.server.replication.chain import source_of, verdicts_at
+from marram.server.replication.chain import Judge, source_of, verdicts_at
 from marram.server.replication.hooks import LinkTransport
 from marram.server.replication.replica_connection import ReplicaConnection
 from marram.server.replication.replication import Replication
-from marram.server.replication.role import ServerRole
 from marram.storage.store import epochs
 
 
@@ -48,7 +47,8 @@ def accept(
     options = FeedOptions(sync_rate=node.settings.replication.sync_rate)
     secret = own_secret(node.settings)
     feed = ReplicaFeed(_host(role), options, secret, role.timeline, node.env.monotonic_ns())
-    link = ReplicaConnection(node, role, transport, feed, peer, next(role.link_numbers))
+    number = next(role.link_numbers)
+    link = ReplicaConnection(node, role, Judge(role), transport, feed, peer, number)
     links.append(link)
     role.look_for_audience()
     return link
@@ -60,7 +60,7 @@ def own_secret(settings: Settings) -> Secret | None:
     return None if password is None else Secret(password.parameters, password.secret)
 
 
-def _refusal(role: ServerRole, known: int) -> Refusal | None:
+def _refusal(role: Replication, known: int) -> Refusal | None:
     """Return why a new replica is refused, or None. known: the number of logged-in replicas."""
     epoch = role.node.store.epoch
     if not role.is_steady:
@@ -77,7 +77,7 @@ def _refusal(role: ServerRole, known: int) -> Refusal | None:
     return None
 
 
-def _host(role: ServerRole) -> Host:
+def _host(role: Replication) -> Host:
     primary = role.address
     route: tuple[bytes, ...] = ()
     is_lone_primary = not (role.is_replica or role.node.is_member)

@@ -1,4 +1,4 @@
-"""How a replica further down a chain contradicts the primary.
+"""How a replica contradicts the primary, also from further down a chain.
 
 A replica in the middle of a chain cannot tell whether the primary has lost the batches that one of
 its own replicas has: it may merely lag, or its log may begin later. So it refuses that replica, and
@@ -16,15 +16,46 @@ from typing import TYPE_CHECKING
 
 from marram.cluster.replication import effects as fx
 from marram.cluster.replication.messages import Source, Testimony, Verdict
-from marram.server.replication.role import ServerRole
+from marram.server.replication.replication import Replication
 from marram.storage.store.history import FIRST_EPOCH, Mark
 
 if TYPE_CHECKING:
     from marram.server.replication.replica_connection import ReplicaConnection
 
 
-def source_of(role: ServerRole) -> Source | None:
-    """Return what this server tells its replicas about the primary; None if that judges nothing."""
+class Judge:
+    """Acts on what a replica's log shows about the primary (rule contradicted-server-stops)."""
+
+    def __init__(self, role: Replication) -> None:
+        self._role = role
+
+    def contradicted(self, link: ReplicaConnection) -> None:
+        """A replica has batches that this server lacks: stop, or ask the primary of the chain."""
+        role = self._role
+        if role.is_replica:
+            if (testimony := link.feed.testimony(link.address)) is not None:
+                _pass_up(role, testimony)
+        elif link.feed.has_followed:
+            role.witnesses.contradicted_by(link.feed.node_id, link.name)
+        else:
+            # Remember the refused replica, even if it stops trying.
+            role.refused_replicas[link.feed.node_id] = link.name
+
+    def confirmed(self, link: ReplicaConnection) -> None:
+        """A replica has compared its log, and does not contradict this server."""
+        if not (self._role.is_replica or self._role.is_member):
+            self._role.witnesses.confirmed_by(link.feed.node_id)
+
+    def relayed(self, link: ReplicaConnection, testimony: Testimony) -> None:
+        """A replica has passed up a testimony from further down its chain."""
+        _judge(self._role, link, testimony)
+
+
+def source_of(role: Replication) -> Source | None:
+    """Return what this server tells its replicas about the primary.
+
+    It is None if the primary judges no testimonies, as in a cluster, or is not known yet.
+    """
     if role.node.is_member:
         return None
     if not role.is_replica:
@@ -35,7 +66,7 @@ def source_of(role: ServerRole) -> Source | None:
     return Source(source.primary or link.upstream, source.is_guarded, source.min_acks)
 
 
-def verdicts_at(role: ServerRole) -> dict[Mark, bool] | None:
+def verdicts_at(role: Replication) -> dict[Mark, bool] | None:
     """Return whether the primary lacks each judged mark; None if it judges none."""
     link = role.upstream_connection
     if link is None or link.follower.source is None:
@@ -46,20 +77,20 @@ def verdicts_at(role: ServerRole) -> dict[Mark, bool] | None:
     return {each.newest: each.is_lost for each in verdicts if is_whole or not each.is_lost}
 
 
-def pass_up(role: ServerRole, testimony: Testimony) -> None:
-    """Send a testimony towards the primary, if that judges it, and the link works."""
+def _pass_up(role: Replication, testimony: Testimony) -> None:
+    """Send a testimony towards the primary, if the primary judges any and the link works."""
     link = role.upstream_connection
     if link is not None and link.is_streaming and link.follower.source is not None:
         link.do([fx.Send(testimony)])
 
 
-def relayed(role: ServerRole, link: ReplicaConnection, testimony: Testimony) -> None:
+def _judge(role: Replication, link: ReplicaConnection, testimony: Testimony) -> None:
     """Judge the testimony that a replica has passed up, or pass it on."""
     store, newest = role.node.store, testimony.newest
     if role.is_replica:
         if (is_lost := (verdicts_at(role) or {}).get(newest)) is not None:
             link.answer(Verdict(newest, is_lost))
-        pass_up(role, testimony)
+        _pass_up(role, testimony)
         return
 
     def stop() -> None:

@@ -56,12 +56,12 @@ class _Claim(NamedTuple):
 class Expectation:
     """What the members of a shard have said about this server's address."""
 
-    def __init__(self, node: NodeState) -> None:
+    def __init__(self, node: NodeState, on_claim: Callable[[], None]) -> None:
+        """on_claim: called for each claim after the hold, while the server serves."""
         self.is_holding: bool = False
         self.stop: Problem | None = None
         """Why this server refuses all requests; None if it serves normally."""
-        self.on_claim: Callable[[], None] = lambda: None
-        """Called for each claim after the hold, while the server serves. Replication sets it."""
+        self._on_claim = on_claim
         self._node = node
         self._path = f"{node.store.directory}/{EXPECTED}"
         self._claim: _Claim | None = None
@@ -79,7 +79,7 @@ class Expectation:
         self._claim = _Claim(shard_id.hex(), member.hex(), contact)
         self._claimed_ns = self._node.env.monotonic_ns()
         if not self.is_holding and self.stop is None:
-            self.on_claim()
+            self._on_claim()
 
     def decide(self, *, takes_copy: bool) -> None:
         """End the hold, and set `stop` if this server is expected, or was in an earlier run.

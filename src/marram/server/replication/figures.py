@@ -3,8 +3,8 @@
 It uses Redis's names where there are any; an offset is a sequence number here. A lag in bytes is a
 size of log, and in seconds the age of the oldest missing batch.
 
-Not here: the facts themselves (role.py, and the links); what is wrong (problems.py); the figures of
-a cluster (raft/figures.py).
+Not here: the facts themselves (replication.py, and the links); what is wrong (problems.py); the
+figures of a cluster (raft/figures.py).
 Threading: the thread that owns the node.
 """
 
@@ -103,9 +103,9 @@ def stats(replication: Replication) -> dict[str, Any]:
         "min_acks": replication.node.settings.replication.min_acks,
         "awaited_replicas": rules.need or int(rules.awaits_any),
         "full_syncs_given": replication.full_syncs,
-        "received_batches": replication.received_batches,
-        "received_bytes": replication.received_bytes,
-        "set_aside": list(replication.diverged_files),
+        "received_batches": replication.intake.received_batches,
+        "received_bytes": replication.intake.received_bytes,
+        "set_aside": list(replication.intake.diverged_files),
         "replicas": [
             link.figures() for link in replication.replica_connections if link.feed.node_id
         ],

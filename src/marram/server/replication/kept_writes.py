@@ -17,7 +17,7 @@ first replica of the chain has dialled it. It is written when a link streams.
 
 The empty file `uncommitted` says that the primary's writes need several replicas. It is written
 before the first of them arrives. After a restart, such a replica cannot know which of its batches
-have reached their level, so it refuses reads until its upstream has told it (role.py).
+have reached their level, so it refuses reads until its upstream has told it (replication.py).
 
 Threading: the thread that owns the node. Only load() and the file operations run on the worker.
 """

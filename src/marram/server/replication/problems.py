@@ -13,7 +13,7 @@ from typing import Final
 
 from marram.server.node.features.access_notes import of_access
 from marram.server.node.reports.problems import CatchingUp, Note, Problem
-from marram.server.replication.role import ServerRole
+from marram.server.replication.replication import Replication
 from marram.server.replication.witnesses import CAUSE
 
 CHECK_LINKS: Final = (
@@ -47,7 +47,7 @@ _REMEDIES: Final = {
 """The advice for a replica whose link was refused, by the start of its `link_trouble`."""
 
 
-def find_problems(replication: ServerRole, own: Iterable[Problem]) -> Iterator[Problem]:
+def find_problems(replication: Replication, own: Iterable[Problem]) -> Iterator[Problem]:
     """Yield all problems of a server outside a cluster. own: the result of Problems.own()."""
     yield from of_server(replication, own, "this server")
     if replication.expected.stop is not None:
@@ -71,7 +71,7 @@ def find_problems(replication: ServerRole, own: Iterable[Problem]) -> Iterator[P
 
 
 def of_server(
-    replication: ServerRole, own: Iterable[Problem], name: str, node_id: bytes = b""
+    replication: Replication, own: Iterable[Problem], name: str, node_id: bytes = b""
 ) -> Iterator[Problem]:
     """The problems that a server may have in any role.
 
@@ -94,7 +94,7 @@ def of_server(
 
 
 def of_replica(
-    replication: ServerRole, advice: str, name: str, node_id: bytes = b""
+    replication: Replication, advice: str, name: str, node_id: bytes = b""
 ) -> Iterator[Problem]:
     """Yield the problems of a replica. advice: what to suggest if its link is down."""
     link = replication.upstream_connection
@@ -112,12 +112,12 @@ def of_replica(
         yield kind("commit_unknown", replication.read_refusal, advice, node_id)
 
 
-def _of_lost_writes(replication: ServerRole) -> Iterator[Problem]:
+def _of_lost_writes(replication: Replication) -> Iterator[Problem]:
     """Yield the problems, at a primary or a replica, which show that the primary lost writes."""
     if replicas := ", ".join(replication.refused_replicas.values()):
         text = f"this primary lacks writes that replica {replicas} has from it, {CAUSE}"
         yield Problem("writes_missing", text, _advice_for_lost_writes(replication))
-    if (path := replication.forgotten_file) and replication.node.store.env.exists(path):
+    if (path := replication.intake.forgotten_file) and replication.node.store.env.exists(path):
         yield Note(
             "rolled_back",
             f"this replica has saved writes that its primary may have lost, {CAUSE}: see {path}",
@@ -125,7 +125,7 @@ def _of_lost_writes(replication: ServerRole) -> Iterator[Problem]:
         )
 
 
-def _advice_for_lost_writes(replication: ServerRole) -> str:
+def _advice_for_lost_writes(replication: Replication) -> str:
     how = "run `marram promote` here" if replication.node.store.last else "empty their directories"
     return (
         "To keep the replicas' writes, `marram promote` the one with the newest history_mark, and "
@@ -134,7 +134,7 @@ def _advice_for_lost_writes(replication: ServerRole) -> str:
     )
 
 
-def _of_primary(replication: ServerRole) -> Iterator[Problem]:
+def _of_primary(replication: Replication) -> Iterator[Problem]:
     if replication.is_replica:
         return
     advice = "Start the replicas, or restart this server with a lower --min-acks"
@@ -168,7 +168,7 @@ def _of_primary(replication: ServerRole) -> Iterator[Problem]:
         )
 
 
-def _advice_for_replica(replication: ServerRole) -> str:
+def _advice_for_replica(replication: Replication) -> str:
     link = replication.upstream_connection
     trouble = "" if link is None else link.follower.trouble
     for refusal, remedy in _REMEDIES.items():

@@ -25,7 +25,7 @@ A server whose directory has neither file is a primary.
 Each file is replaced atomically and durably: a crash leaves the old content or the new. A file that
 cannot be read stops the server from starting, because a guess could make a second primary.
 
-Not here: what the server does about them (role.py, membership.py).
+Not here: what the server does about them (by_operator.py, raft/membership.py).
 Threading: the callers serialize their calls.
 """
 

@@ -5,10 +5,10 @@ another store. REPLICAOF first makes a Trial, and then answers such an address w
 the server keeps its role. A server that is started with such a --replica-of runs as a replica, and
 reports the refusal, but its directory gets its former record back (RoleOnTrial).
 
-Every other failure may pass, so the role changes: the upstream may be down, may get the right
-password, or may be this server's replica and about to be promoted.
+Every other failure may be temporary, so the role changes: the upstream may be down, may get the
+right password, or may be this server's replica and about to be promoted.
 
-Not here: the change of role (role.py); the same rule for a cluster's node (raft/joining.py).
+Not here: the change of role (by_operator.py); the same rule for a cluster's node (raft/joining.py).
 Threading: the thread that owns the node.
 """
 
@@ -21,7 +21,7 @@ from marram.cluster.replication import effects as fx
 from marram.cluster.replication.messages import ID_BYTES, Code
 from marram.cluster.replication.replica import State, StoreState
 from marram.server.replication.record import Record
-from marram.server.replication.role import ServerRole
+from marram.server.replication.replication import Replication
 from marram.server.replication.upstream_connection import UpstreamConnection
 from marram.storage.store.history import Mark
 
@@ -49,9 +49,11 @@ class Trial(UpstreamConnection):
     server has, and the upstream's refusal then names the store that it has.
     """
 
-    def __init__(self, role: ServerRole, host: str, port: int, then: Callable[[str], None]) -> None:
+    def __init__(
+        self, role: Replication, host: str, port: int, then: Callable[[str], None]
+    ) -> None:
         """then: called once, with the reason why the server can never follow; "" if it may."""
-        super().__init__(role, role, host, port, 0)
+        super().__init__(role, host, port, 0)
         self._then: Callable[[str], None] | None = then
         role.node.loop.call_later(_TRIAL_S, self._end)
 
@@ -63,7 +65,7 @@ class Trial(UpstreamConnection):
         # An empty store can follow any other server, so it needs no login.
         is_login = self._store.last and state in (State.DERIVING, State.LOGIN)
         if state is State.CONNECTING:
-            self._replication.hooks.connect(self.host, self.port, self)
+            self._replica.hooks.connect(self.host, self.port, self)
         elif state is State.GREETING or is_login:
             super().do(todo)
         else:

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from typing import TYPE_CHECKING, Protocol
 
 from marram.cluster.replication.acks import Level, Verdict
 from marram.commands.spec import CommandError
@@ -22,24 +23,46 @@ from marram.errors import Corruption
 from marram.foundation.coding.event import Places
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
+from marram.server.node.pipeline import Pipeline
 from marram.server.node.session import AckRequest, Session
 from marram.server.node.work import Work
-from marram.server.replication.ack_levels import too_few
-from marram.server.replication.role import ServerRole
+from marram.server.replication.ack_levels import AckLevels, too_few
+from marram.server.replication.hooks import ServerHooks
+from marram.server.replication.push import Pusher
 from marram.server.replication.shard_copy import share_of
 from marram.storage.store import epochs
 from marram.storage.store.history import Mark
+
+if TYPE_CHECKING:
+    from marram.server.replication.replica_connection import ReplicaConnection
+
+
+class Links(Protocol):
+    """What Waits needs of the node's links (replication.py)."""
+
+    hooks: ServerHooks
+    levels: AckLevels
+    pusher: Pusher
+    replica_connections: list[ReplicaConnection]
+    in_doubt: set[int]
+    write_refusal: str
+
+    @property
+    def is_replica(self) -> bool:
+        """Whether the store takes its writes from an upstream, and not from clients."""
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether this node's log is known to match that of the current epoch's primary."""
 
 
 class Waits:
     """Implements the waiting for WAIT, WAITAOF, ACKS and WAITPOS."""
 
-    def __init__(self, replication: ServerRole, refusal_of_position: Callable[[], str]) -> None:
-        """refusal_of_position: see Replication."""
-        self._refusal_of_position = refusal_of_position
+    def __init__(self, node: Pipeline, replication: Links) -> None:
         self._replication = replication
-        self._node = replication.node
-        self._work = Work(replication.node.env, replication.node.loop, "marram-positions")
+        self._node = node
+        self._work = Work(node.env, node.loop, "marram-positions")
 
     def wait_replicas(
         self,
@@ -143,7 +166,7 @@ class Waits:
         if not on_disk:
             return Level.RECEIVED
         for link in self._replication.replica_connections:
-            # ServerRole's tick turns this off again once no wait needs the replicas' disks.
+            # Replication.tick() turns this off again once no wait needs the replicas' disks.
             link.await_syncs(True)
         return Level.ON_DISK
 
@@ -159,7 +182,7 @@ class Waits:
         bare = position.bare if is_own or share.part is None else None
         if place := bare or share.place_in(position):
             return self._wait_for_batch(place.epoch, place.sequence, timeout_ms)
-        refusal = self._refusal_of_position()
+        refusal = self._node.router.refusal_of_position()
         return ErrorReply(refusal) if refusal else 1
 
     def _wait_for_batch(self, epoch: int, sequence: int, timeout_ms: int) -> Answer:

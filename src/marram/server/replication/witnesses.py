@@ -48,10 +48,10 @@ _NAME_MAX: Final = 80
 class Witnesses:
     """The content of the file `witnesses`, and the hold of clients at the start."""
 
-    def __init__(self, node: NodeState) -> None:
+    def __init__(self, node: NodeState, on_change: Callable[[], None]) -> None:
+        """on_change: called when a stop has begun or ended."""
         self.is_holding: bool = False
-        self.on_change: Callable[[], None] = lambda: None
-        """Called when a stop has begun or ended. Replication sets it."""
+        self._on_change = on_change
         self._node = node
         self._store = node.store
         self._work = Work(node.env, node.loop, "marram-witness")
@@ -91,7 +91,10 @@ class Witnesses:
 
     @property
     def is_guarded(self) -> bool:
-        """Whether replicas can contradict this primary. A weaker durability accepts losses."""
+        """Whether replicas can contradict this primary.
+
+        With a weaker durability and no min_acks they cannot: the operator has accepted lost writes.
+        """
         is_synced = self._store.options.durability == "sync"
         return is_synced or self._node.settings.replication.min_acks > 0 or self.stop is not None
 
@@ -140,7 +143,7 @@ class Witnesses:
         self._save()
         if was_stopped and self.stop is None:
             _logger.warning("this primary serves again: no replica has writes that it lacks")
-            self.on_change()
+            self._on_change()
 
     def contradicted_by(self, node_id: bytes, name: str) -> None:
         """A replica that has followed this address has writes that this primary has lost."""
@@ -153,7 +156,7 @@ class Witnesses:
         self._save()
         if is_first:
             _logger.error("%s", self.stop)
-            self.on_change()
+            self._on_change()
 
     def _save(self) -> None:
         store_id, epoch = self._about

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 
 from marram.server.commit import PendingReplies
-from marram.server.replication.state import ReplicationState
+from marram.server.replication.replication import Replication
 
 
 class Outbox(PendingReplies):
@@ -20,7 +20,7 @@ class Outbox(PendingReplies):
 
     __slots__ = ("_replication", "_waiting")
 
-    def __init__(self, replication: ReplicationState) -> None:
+    def __init__(self, replication: Replication) -> None:
         super().__init__()
         self._replication = replication
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()

@@ -39,7 +39,7 @@ from marram.server.raft.member import MemberState
 from marram.server.raft.mesh import Failure, Mesh
 from marram.server.raft.peers import Peer
 from marram.server.replication.address import read_addresses
-from marram.server.replication.state import ReplicationState
+from marram.server.replication.replication import Replication
 from marram.server.sharding.outbox import Outbox
 from marram.server.sharding.own_slots import OwnSlots
 
@@ -248,7 +248,7 @@ class ShardRequests:
     clients may do everything anyway (node/features/users.py).
     """
 
-    def __init__(self, replication: ReplicationState) -> None:
+    def __init__(self, replication: Replication) -> None:
         self._replication = replication
         self._outbox = Outbox(replication)
         self._sessions: dict[Peer, Session] = {}

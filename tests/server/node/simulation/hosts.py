@@ -277,7 +277,7 @@ class Server:
         replication.hooks = _Hooks(self, committer, self.clients, self._loop)
         replication.address = f"resp={self.name}:7379 frame={self.name}:{FRAME_PORT}"
         committer.audience = replication
-        if hold_s := replication.hold_start():
+        if hold_s := self.node.leadership_source.hold_start():
             self._later(int(hold_s * 1000), self._take_role)
         else:
             self._take_role()
@@ -291,7 +291,7 @@ class Server:
         )
 
     def _take_role(self) -> None:
-        self.replication.open("")
+        self.node.leadership_source.open("")
         self.has_role = True
         if not self.membership:
             self.replication.witnesses.hold(is_exposed=True)

@@ -192,7 +192,7 @@ BUGS = {
     "replies outlive the leader": Bug(
         "leadership-ends-whole",
         "replies go on waiting after a step down",
-        "server/replication/role.py",
+        "server/replication/replication.py",
         "self.hooks.give_up(0, store.last)",
         "pass",
     ),

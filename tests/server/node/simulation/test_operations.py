@@ -219,13 +219,13 @@ def test_verify_names_the_node_whose_data_differs(shard: Shard, pause_ms: str) -
     a, _, c = shard.members
     assert marram(a, "verify").out.splitlines()[-1].count(":7379") == 3
     assert c.server is not None
-    write_frame = c.server.replication.write_frame
+    write_frame = c.server.replication.intake.write_frame
 
     def also_plant(frame: object) -> None:
         write_frame(frame)
         store.engine.apply(Batch(None, [put(0, b"planted", b"")]), store.last)
 
-    store, c.server.replication.write_frame = c.server.store, also_plant
+    store, c.server.replication.intake.write_frame = c.server.store, also_plant
     assert shard.ask(a, "SET", "k", "v") == OK
     done = marram(a, "verify", "--pause-writes-ms", pause_ms)
     assert done.code == 1 and "differs from that of node" in done.err

@@ -64,7 +64,7 @@ def test_a_pipeline_that_resumes_while_its_leader_withdraws_is_not_served() -> N
         hooks.give_up = lambda *_: replies.append(
             server.world.node.execute(client.session, [b"GET", b"k"])
         )
-        server.run(lambda: server.replication.membership.withdraw("it was removed"))
+        server.run(lambda: server.membership.withdraw("it was removed"))
         assert replies == [ErrorReply("CLUSTERDOWN it was removed")]
 
 

@@ -214,7 +214,7 @@ class Scripts(Host):
                 raise CommandError(node.role.write_refusal)
             if reads_only:
                 raise CommandError(_NO_WRITE_FLAG)
-        if "no-cluster" in flags and node.role.shows_cluster(node.session):
+        if "no-cluster" in flags and node.router.shows_cluster(node.session):
             raise CommandError(_NO_CLUSTER)
 
     def run_function(
@@ -354,7 +354,7 @@ class Scripts(Host):
         if entry.no_script:
             return self._refuse(entry, "ERR This Redis command is not allowed from script")
         refusal = node.check_keys(entry, words)
-        if node.served is not None and node.role.uses_foreign_key(entry, words):
+        if node.served is not None and node.router.uses_foreign_key(entry, words):
             refusal = _NOT_HERE
         if not self._is_unrestricted:
             denied = session.user.denies(entry.command, words)

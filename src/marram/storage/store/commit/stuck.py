@@ -8,7 +8,8 @@ Rule reads-pass-stuck-writes: outside the keys that stuck writes have changed, t
 the committed state, so a read of other keys does not wait. The deletion of an expired key is no
 such change, because reads hide that key anyway.
 
-Not here: when writes count as stuck (server/replication/role.py), and the frames (uncommitted.py).
+Not here: when writes count as stuck (server/replication/replication.py), and the frames
+(uncommitted.py).
 Threading: immutable values.
 """
 

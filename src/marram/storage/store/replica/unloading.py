@@ -7,7 +7,7 @@ and an error stops the store. Only a snapshot that is still open keeps the old m
 Until the new map takes over, keys seem to be missing (Engine.is_loaded). So the caller of
 Installation.finish() or truncate() has to hold reads back, and to refuse them after a failed load.
 
-Not here: holding them back (server/replication/role.py).
+Not here: holding them back (server/replication/replication.py).
 Threading: the thread that installs or rolls back.
 """
 
