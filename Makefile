@@ -88,8 +88,10 @@ SPREAD := -n $(shell expr $$(nproc 2>/dev/null || echo 2) + 1) --dist worksteal
 
 PYTEST := -m pytest --durations=10
 
-# The folders that have a target of their own. WITHOUT: more to leave out, such as "crash server/node".
-APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console deploy grpc_clients hosts network programs soak upgrade wear $(WITHOUT))
+# The folders that have a target of their own. WITHOUT: more to leave out, such as "system/crash server/node".
+OWN_TARGET := adapters benchmarks system/bucket system/console system/deploy system/grpc_clients \
+	system/hosts system/network system/programs system/soak system/upgrade system/wear
+APART := $(patsubst %,--ignore=tests/%,$(OWN_TARGET) $(WITHOUT))
 
 # The quick tests (tests/quick.py); with ARGS, all that these select. It compiles nothing, and runs the
 # compiled modules only if they are built and current.
@@ -106,7 +108,7 @@ test-slow: ## Compile marram, and run the tests that `make test` leaves out.
 
 SEEDS ?= ci
 stress: install ## Run the whole product in combinations that seeds draw. SEEDS: such as 7, 1-1000 or ci.
-	$(BIN)/python -m tests.stress $(SEEDS) $(ARGS)
+	$(BIN)/python -m tests.system.stress $(SEEDS) $(ARGS)
 
 # The oldest packages have a folder of their own.
 $(VENV)/oldest/.made: pyproject.toml | $(VENV)/.made
@@ -123,7 +125,7 @@ test-oldest: $(VENV)/.has-test $(VENV)/oldest/.made ## Test HTTP and gRPC with t
 # of that grpcio, so its test may skip.
 GRPC_CLIENTS := $(abspath $(VENV))/grpc-clients
 
-$(GRPC_CLIENTS)/.made: tests/grpc_clients/package.json | $(VENV)/.made
+$(GRPC_CLIENTS)/.made: tests/system/grpc_clients/package.json | $(VENV)/.made
 	@command -v npm >/dev/null || { echo "Node's gRPC client needs npm: apt install npm" >&2; exit 1; }
 	rm -rf $(@D) && mkdir -p $(@D) && cp $< $(@D)
 	cd $(@D) && npm install --silent --no-fund --no-audit --ignore-scripts --omit=optional
@@ -132,10 +134,10 @@ $(GRPC_CLIENTS)/.made: tests/grpc_clients/package.json | $(VENV)/.made
 	@touch $@
 
 test-grpc-clients: $(VENV)/.has-test $(GRPC_CLIENTS)/.made ## Test gRPC with Node's client and an older grpcio. It needs npm.
-	TEST_GRPC_CLIENTS=$(GRPC_CLIENTS) $(BIN)/python $(PYTEST) -n 2 -rfEs $(or $(ARGS),tests/grpc_clients)
+	TEST_GRPC_CLIENTS=$(GRPC_CLIENTS) $(BIN)/python $(PYTEST) -n 2 -rfEs $(or $(ARGS),tests/system/grpc_clients)
 
 test-console: install $(VENV)/.has-page-tests ## Test the web console in Chromium, also behind nginx.
-	$(BIN)/python $(PYTEST) -n 2 -rfEs $(or $(ARGS),tests/console)
+	$(BIN)/python $(PYTEST) -n 2 -rfEs $(or $(ARGS),tests/system/console)
 
 # The compiled code under AddressSanitizer and UBSan, in a copy of the package. It fails if any
 # process has written a report, also one whose end no test has looked at.
@@ -160,7 +162,7 @@ test-sanitized: $(VENV)/.has-test $(BIN)/python-sanitized ## Test the compiled c
 	rm -rf $(SANITIZED)/reports && mkdir $(SANITIZED)/reports
 	export PYTHONPATH=$(SANITIZED)/lib; \
 	$(BIN)/python-sanitized -m pytest -n 2 --timeout 900 $(or $(ARGS),$(FUZZERS)) && \
-	$(BIN)/python-sanitized -m tests.stress $(SEEDS) --jobs 2; failed=$$?; \
+	$(BIN)/python-sanitized -m tests.system.stress $(SEEDS) --jobs 2; failed=$$?; \
 	! grep -r '' $(SANITIZED)/reports && exit $$failed
 
 # Coverage is measured interpreted, in all processes of the tests.
@@ -202,22 +204,22 @@ test-adapters: $(ADAPTERS)/.made $(if $(IS_LONG),$(ADAPTERS)/.has-langgraph) ## 
 	    -n 2 --dist loadfile $(or $(ARGS),tests/adapters)
 
 test-hosts: install $(VENV)/.has-test-hosts ## Test under uWSGI, gunicorn, uvicorn, Celery, multiprocessing, gevent and eventlet.
-	$(BIN)/python $(PYTEST) -n 2 $(or $(ARGS),tests/hosts)
+	$(BIN)/python $(PYTEST) -n 2 $(or $(ARGS),tests/system/hosts)
 
 # Servers and clients on test hosts, whose network fails. It needs root, iproute2, nftables, haproxy,
 # vde-switch and vde-wirefilter. The scenarios mostly wait, so several run side by side.
 test-network: install ## Test on hosts whose network fails. It needs root.
-	$(BIN)/python $(PYTEST) -n 6 --dist worksteal -rfEs --timeout 300 $(or $(ARGS),tests/network)
+	$(BIN)/python $(PYTEST) -n 6 --dist worksteal -rfEs --timeout 300 $(or $(ARGS),tests/system/network)
 
 # Programs that were written for Redis, through 30 changes of the leader, in both cluster modes and on
 # Redis. It needs root, Debian 12, and conda or micromamba. TEST_DEPTH=0.2 has five changes.
-APPS := tests/programs/apps
+APPS := tests/system/programs/apps
 test-programs: install $(VENV)/.has-test-programs $(VENV)/seaweedfs/bin/weed $(VENV)/bullmq/.made $(BIN)/go-clients ## Run programs for Redis through changes of the leader. It needs root.
 	@test -x $(VENV)/seaweedfs/bin/weed
-	TEST_DEPTH=$${TEST_DEPTH-1} TEST_PROGRAMS=required $(BIN)/python $(PYTEST) --timeout 3000 $(or $(ARGS),tests/programs)
+	TEST_DEPTH=$${TEST_DEPTH-1} TEST_PROGRAMS=required $(BIN)/python $(PYTEST) --timeout 3000 $(or $(ARGS),tests/system/programs)
 
 debian-programs:
-	@tests/programs/install.sh
+	@tests/system/programs/install.sh
 
 $(VENV)/bullmq/.made: $(APPS)/package.json | $(VENV)/.made debian-programs
 	mkdir -p $(@D) && cp $< $(@D)
@@ -231,35 +233,35 @@ $(BIN)/go-clients: $(APPS)/clients.go | $(VENV)/.made debian-programs
 DEPLOYERS := $(addprefix $(VENV)/,kubernetes-server/bin/kube-apiserver kubernetes-client/bin/kubectl \
 	docker-compose/bin/docker-compose)
 test-deploy: install $(DEPLOYERS) ## Test the files of deploy/ with their runbooks. It needs root.
-	$(if $(PREPARED),,unshare --mount tests/deploy/build.sh)
+	$(if $(PREPARED),,unshare --mount tests/system/deploy/build.sh)
 	PATH=$$(printf %s: $(abspath $(dir $(DEPLOYERS))))$$PATH TEST_DEPTH=$${TEST_DEPTH-1} TEST_PROGRAMS=required \
-	    $(BIN)/python $(PYTEST) --timeout 1500 $(or $(ARGS),tests/deploy)
+	    $(BIN)/python $(PYTEST) --timeout 1500 $(or $(ARGS),tests/system/deploy)
 
 # UPGRADE_FROM: a commit, or a checkout. TEST_DEPTH=0.2 is the short form, with one engine.
 test-upgrade: install ## Upgrade from the last release under load, and go back.
-	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -s tests/upgrade $(ARGS)
+	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -s tests/system/upgrade $(ARGS)
 
 # TEST_DEPTH=0.2 is the short form.
 test-wear: install ## Run months of use in fast motion: nothing may grow or slow down.
-	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -n 2 $(or $(ARGS),tests/wear)
+	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -n 2 $(or $(ARGS),tests/system/wear)
 
 # It uses both engines. `make test-slow` has a part of it.
 test-guarantees: install ## Test each guarantee through each interface, in each situation.
-	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) $(SPREAD) -rfEs $(or $(ARGS),tests/guarantees)
+	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) $(SPREAD) -rfEs $(or $(ARGS),tests/system/guarantees)
 
 # It needs what test-network needs. TEST_SEEDS: such as 3,7.
 test-soak: install ## Run an hour of light use in real time. It needs root.
-	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -n auto -rPfEs tests/soak $(ARGS)
+	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -n auto -rPfEs tests/system/soak $(ARGS)
 
 # It follows docs/backups.md literally, and kills KILLS=200 times. It takes 20 minutes.
 test-bucket: install $(VENV)/seaweedfs/bin/weed ## Test backups against SeaweedFS, with kills.
-	WEED=$${WEED-$(abspath $(VENV))/seaweedfs/bin/weed} $(BIN)/python $(PYTEST) -s $(or $(ARGS),tests/bucket)
+	WEED=$${WEED-$(abspath $(VENV))/seaweedfs/bin/weed} $(BIN)/python $(PYTEST) -s $(or $(ARGS),tests/system/bucket)
 
 test-benchmarks: build $(VENV)/.has-dev $(VENV)/.has-peers $(VENV)/clients/.made ## Test the code that compares marram with other stores.
 	$(BIN)/python $(PYTEST) -n 2 tests/benchmarks $(ARGS)
 
 # What has a compiled form, run without it; slower, so not as deep, and with another seed.
-PLAIN := api/embedded commands crash foundation server/node storage/engines storage/log storage/store \
+PLAIN := api/embedded commands system/crash foundation server/node storage/engines storage/log storage/store \
 	 api/test_deep_stack.py $(patsubst %,server/test_%.py,commit frames resp wires)
 test-interpreted: $(VENV)/.has-test ## Test the modules that have a compiled form without it.
 	MARRAM_PURE=1 TEST_DEPTH=$${TEST_DEPTH-0.1} TEST_SEED=$${TEST_SEED-2} \
@@ -273,7 +275,7 @@ test-macos: $(VENV)/.has-test ## Test the library on a simulated macOS, or on a 
 
 # WINDOWS_PYTHON: the version of Windows' Python, by default 3.11.
 WINE   := $(BIN)/python tools/wine.py
-TRAVEL := tests/windows/travel.py build/travel
+TRAVEL := tests/system/windows/travel.py build/travel
 
 windows: $(VENV)/.has-test
 	$(if $(PREPARED),,$(WINE) install)
@@ -284,7 +286,7 @@ test-windows: windows ## Test the library on Windows' Python, under Wine.
 	$(WINE) python $(TRAVEL) 1
 	$(BIN)/python $(TRAVEL) 2
 	TEST_DEPTH=$${TEST_DEPTH-0.1} $(WINE) python $(PYTEST) $(SPREAD) --timeout 600 -p no:cacheprovider \
-	    $(or $(ARGS),@tests/windows/selection.txt)
+	    $(or $(ARGS),@tests/system/windows/selection.txt)
 
 # All that the suites install, with one run of pip for .venv. Valkey has commands that Debian's Redis
 # lacks; the tests can do without it.
@@ -347,7 +349,7 @@ pages: $(VENV)/.has-test ## Rewrite the generated parts of README.md and docs/.
 	    tests/repo/test_qualify.py tests/server/test_metrics.py
 
 pictures: $(VENV)/.has-page-tests ## Take the pictures of the web console in docs/pictures, with Chromium.
-	$(BIN)/python -m tests.console.pictures
+	$(BIN)/python -m tests.system.console.pictures
 
 docs: $(VENV)/.has-docs ## Build the manual as a site, in build/site.
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --config-file docs/site/mkdocs.yml

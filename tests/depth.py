@@ -1,6 +1,6 @@
 """How deep the tests look: as deep as CI has time for, or as the environment says.
 
-    TEST_DEPTH=10 TEST_SEED=7 pytest tests/crash
+    TEST_DEPTH=10 TEST_SEED=7 pytest tests/system/crash
 
 takes ten times as many points, histories, inputs or rounds, and others than seed 1 does.
 TEST_WAYS=all runs a test on each engine, or in each of its other ways, at any depth.

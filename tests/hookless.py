@@ -16,5 +16,5 @@ def hookless_fork():
 """Defines hookless_fork(), which runs no hook of a module that is imported later.
 
 A real fork() in C would also leave the GIL as it is, and so hang the child if another thread
-happens to wait for that. tests/hosts has such forks, by uWSGI.
+happens to wait for that. tests/system/hosts has such forks, by uWSGI.
 """

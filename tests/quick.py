@@ -18,8 +18,8 @@ SLOW_FOLDERS: Final = frozenset(
     _TESTS / name
     for name in (
         # These start processes, or need other programs.
-        *("cli", "differential", "e2e", "foreign", "lab", "repo"),
-        # tests/contract has the essentials of these.
+        *("cli", "foreign", "lab", "repo", "system/differential", "system/e2e"),
+        # tests/system/contract has the essentials of these.
         *("api/client", "api/queues", "api/recipes"),
         # These are built around the store.
         *("diskcache", "storage/bucket", "storage/interchange", "storage/tools"),

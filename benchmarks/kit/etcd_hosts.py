@@ -1,4 +1,4 @@
-"""A cluster of etcd on test hosts, with the methods of marram's (tests/network/servers.py).
+"""A cluster of etcd on test hosts, with the methods of marram's (tests/system/network/servers.py).
 
 It uses marram's ports, so that the same faults hit it.
 
@@ -14,8 +14,8 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 from typing import Any
 
-from tests.network.hosts import Host, Network, within
-from tests.network.servers import FRAME_PORT, RESP_PORT
+from tests.system.network.hosts import Host, Network, within
+from tests.system.network.servers import FRAME_PORT, RESP_PORT
 
 
 class Member:

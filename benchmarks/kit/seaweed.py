@@ -1,4 +1,4 @@
-"""SeaweedFS as an S3 server on loopback, for benchmarks/bucket.py and tests/bucket.
+"""SeaweedFS as an S3 server on loopback, for benchmarks/bucket.py and tests/system/bucket.
 
 `make test-bucket` installs its program, `weed`; WEED names another one. It listens on 127.0.0.1
 only, and its telemetry is off. While it runs, this process's environment has its endpoint and its

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from tests.network.hosts import Host
-from tests.network.servers import PASSWORD, RESP_PORT, exchange
+from tests.system.network.hosts import Host
+from tests.system.network.servers import PASSWORD, RESP_PORT, exchange
 
 _TIMEOUT_S = 1
 

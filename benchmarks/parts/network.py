@@ -19,9 +19,9 @@ from benchmarks.kit.clusters import etcd_version
 from benchmarks.kit.etcd_hosts import EtcdCluster
 from benchmarks.kit.report import Part, Row, Table
 from benchmarks.kit.rounds import Failed, Figures, Run
-from tests.network.hosts import Network, lacking
-from tests.network.outages import Stories, Writers
-from tests.network.servers import Shard
+from tests.system.network.hosts import Network, lacking
+from tests.system.network.outages import Stories, Writers
+from tests.system.network.servers import Shard
 
 _TEXT = """\
 Three nodes of each run on [test hosts](internals/test-rigs.md#on-a-network),

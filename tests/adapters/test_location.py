@@ -19,8 +19,8 @@ import pytest
 
 import marram
 from marram.adapters.location import AsyncLocation, Location
-from tests.e2e.cluster import until
 from tests.server.serving import serving
+from tests.system.e2e.cluster import until
 
 
 @pytest.fixture(params=["directory", "server"])

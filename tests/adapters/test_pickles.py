@@ -27,7 +27,7 @@ from requests_cache import CachedSession, safe_pickle_serializer  # noqa: E402
 
 import marram  # noqa: E402
 from marram.adapters import django, requests_cache  # noqa: E402
-from tests.upgrade.releases import NEW, Release, released  # noqa: E402
+from tests.system.upgrade.releases import NEW, Release, released  # noqa: E402
 
 register_backend("marram", "marram.adapters.dogpile", "MarramBackend")
 

@@ -16,7 +16,7 @@ from zarr.testing.store import StoreTests
 
 import marram
 from marram.adapters.zarr import MarramStore
-from tests.e2e.cluster import until
+from tests.system.e2e.cluster import until
 
 
 class TestMarramStore(StoreTests[MarramStore, cpu.Buffer]):

@@ -18,8 +18,8 @@ import pytest
 import marram
 from marram.api.handles import bypasses
 from tests.api.client.faces import url_of
+from tests.machine import IS_WINDOWS
 from tests.server.serving import DEADLINE_S, Running, config_for
-from tests.system import IS_WINDOWS
 
 refused = partial(pytest.raises, marram.InvalidArgument, match="not part of it")
 

@@ -9,7 +9,7 @@ import pytest
 
 from benchmarks.kit import replica_set
 from marram.errors import Error
-from tests.e2e.cluster import until
+from tests.system.e2e.cluster import until
 
 pytestmark = pytest.mark.slow
 

@@ -33,9 +33,9 @@ from tests.api.client.spread import (
     two_groups,
 )
 from tests.cli.running import Cli
-from tests.e2e.cluster import until
 from tests.server.serving import Running, serving
 from tests.storage.bucket.folders import periodic_backups
+from tests.system.e2e.cluster import until
 
 pytestmark = pytest.mark.slow
 

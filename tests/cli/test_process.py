@@ -13,7 +13,7 @@ import pytest
 
 import marram
 from tests.cli.running import DEADLINE_S, process
-from tests.system import counts_imports
+from tests.machine import counts_imports
 
 HIDE = "import sys; sys.modules[{!r}] = None; sys.argv = ['marram'] + {!r}; "
 SOURCE = Path(marram.__file__).parents[1]

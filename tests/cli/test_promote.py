@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from tests.cli.running import Cli
-from tests.e2e.cluster import until
 from tests.server.serving import serving
+from tests.system.e2e.cluster import until
 
 
 @pytest.fixture

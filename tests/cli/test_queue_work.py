@@ -14,8 +14,8 @@ from itertools import islice
 import pytest
 
 import marram
-from tests.e2e.cluster import until
-from tests.e2e.process import ServerProcess
+from tests.system.e2e.cluster import until
+from tests.system.e2e.process import ServerProcess
 
 pytestmark = pytest.mark.slow
 

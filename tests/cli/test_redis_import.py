@@ -23,9 +23,9 @@ from marram.foundation.coding.live import decoded
 from marram.foundation.coding.streams import STREAM
 from tests.cli.redis_process import RedisProcess, certificates, redis_process
 from tests.cli.running import Cli
-from tests.differential.redis_oracle import connect
 from tests.polling import until
 from tests.server.serving import DEADLINE_S, serving
+from tests.system.differential.redis_oracle import connect
 
 BINARY = bytes(range(256))
 DAY_MS = 86_400_000

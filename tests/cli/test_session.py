@@ -17,9 +17,9 @@ from marram.cli.shell.parse import BadLine
 from marram.cli.shell.session import Session
 from marram.errors import ConnectionLost
 from marram.foundation.env import posix_env
+from tests.machine import needs_lua
 from tests.server.serving import DEADLINE_S, serving
 from tests.simulated.faulty import Fault, FaultyEnv
-from tests.system import needs_lua
 
 pytestmark = pytest.mark.essential
 

@@ -1,6 +1,6 @@
 """promote with a primary that still works: each way to interrupt it, and each kind of installation.
 
-Switchovers under load, by every protocol, are in tests/stress/test_switchovers.py.
+Switchovers under load, by every protocol, are in tests/system/stress/test_switchovers.py.
 """
 
 from __future__ import annotations

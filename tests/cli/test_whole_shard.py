@@ -17,10 +17,10 @@ from marram.server.sharding.slot_migration import SlotImporter
 from tests.api.client.spread import address_of, await_groups, await_rest, group
 from tests.cli.running import Cli
 from tests.cli.test_lost_shards import id_of
-from tests.e2e.cluster import until
 from tests.ports import free_ports
 from tests.server.serving import Running, serving
 from tests.server.test_http import Web
+from tests.system.e2e.cluster import until
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from marram.commands.values import MAX_STRING_BYTES
 from marram.foundation.coding.batch import Batch, patch, put
 from marram.foundation.protocol.replies import ErrorReply
 from tests.depth import deep
-from tests.differential.inprocess import InProcess
+from tests.system.differential.inprocess import InProcess
 
 STRINGS = st.one_of(
     st.binary(max_size=12),

@@ -10,7 +10,7 @@ from marram.commands import extensions
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.control.table import lookup
 from tests.depth import deep
-from tests.differential.inprocess import InProcess
+from tests.system.differential.inprocess import InProcess
 
 NOW_MS = 1_000_000
 

@@ -1,4 +1,7 @@
-"""Places and numbers, by properties and known values; tests/differential compares the commands."""
+"""Places and numbers, by properties and known values.
+
+tests/system/differential compares the commands.
+"""
 
 from __future__ import annotations
 

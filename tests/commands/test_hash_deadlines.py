@@ -9,7 +9,7 @@ from marram.foundation.coding.batch import delete, edit
 from marram.foundation.coding.collections import ADD, HASH, REMOVE, UNTIL, number
 from marram.foundation.native.elements import op
 from marram.foundation.protocol.replies import ErrorReply
-from tests.differential.inprocess import InProcess
+from tests.system.differential.inprocess import InProcess
 
 NOW_MS = 1_000_000
 

@@ -6,7 +6,7 @@ import pytest
 
 from marram.foundation.coding.batch import DATABASES, delete, delete_range, expire, put, swap
 from marram.foundation.protocol.replies import OK, ErrorReply, Simple
-from tests.differential.inprocess import InProcess
+from tests.system.differential.inprocess import InProcess
 
 NOW_MS = 1_000_000
 

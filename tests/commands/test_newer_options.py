@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from marram.foundation.protocol.replies import NULL_ARRAY
-from tests.differential.inprocess import InProcess
 from tests.server.node.harness import Client
+from tests.system.differential.inprocess import InProcess
 
 
 def ask(server: InProcess, line: str) -> Any:

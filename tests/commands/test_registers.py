@@ -22,9 +22,9 @@ from marram.commands.hll_registers import (
 from marram.foundation.coding.batch import PATCH
 from marram.foundation.protocol.replies import OK, ErrorReply
 from tests.depth import SEED, deep
-from tests.differential.inprocess import InProcess
 from tests.server.node.harness import World
 from tests.server.node.replicas import Net, told
+from tests.system.differential.inprocess import InProcess
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from marram.commands.scan import ScanCursors
 from marram.foundation.protocol.replies import ErrorReply
 from tests.depth import deep
-from tests.differential.inprocess import InProcess, InProcessOnLsm
+from tests.system.differential.inprocess import InProcess, InProcessOnLsm
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ import pytest
 from marram.foundation.protocol.replies import NO_REPLY, OK, ErrorReply, Push, Simple, Verbatim
 from marram.server.config import ServerConfig
 from marram.server.node.settings import OutputLimit, Settings
+from tests.machine import needs_lua
 from tests.server.node.harness import PENDING, Client, World
-from tests.system import needs_lua
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from marram.commands.values import MAX_STRING_BYTES, TOO_LONG
 from marram.foundation.coding.batch import delete, expire, patch, put
 from marram.foundation.protocol.replies import OK, ErrorReply
 from tests.depth import deep
-from tests.differential.inprocess import InProcess
+from tests.system.differential.inprocess import InProcess
 
 
 @pytest.fixture

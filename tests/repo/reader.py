@@ -34,8 +34,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.machine import is_alive
 from tests.ports import free_ports
-from tests.system import is_alive
 
 ROOT = Path(__file__).parents[2]
 DEADLINE_S = 90

@@ -20,7 +20,7 @@ from marram.foreign.etcd import LACKS
 from marram.grpc import marram_pb2
 from marram.server.config import OPTIONS
 from marram.server.control.table import TABLE
-from tests.contract import backends
+from tests.system.contract import backends
 from tools.pages import command_line, configuration, python_api
 
 ROOT = pathlib.Path(__file__).parents[2]

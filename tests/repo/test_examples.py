@@ -13,11 +13,11 @@ from contextlib import suppress
 
 import pytest
 
-from tests.e2e.cluster import until
 from tests.foreign.etcd_server import etcd
 from tests.foreign.postgres_server import postgres
 from tests.repo.reader import ROOT, blocks_of, reading
 from tests.repo.test_documents import manual
+from tests.system.e2e.cluster import until
 
 EXAMPLES = sorted({*ROOT.glob("examples/*.py")} - {ROOT / "examples/demo_cluster.py"})
 MAKE_DEMO = ["make", "--no-print-directory", f"-C{ROOT}", "demo", f"PYTHON={sys.executable}"]
@@ -111,7 +111,7 @@ ELSEWHERE = {  # pages that have a test of their own
     "docs/cluster.md": "below",
     "docs/etcd.md": "below",
     "docs/postgres.md": "below",
-    "docs/runbooks.md": "tests/e2e/test_runbooks.py",
+    "docs/runbooks.md": "tests/system/e2e/test_runbooks.py",
     "docs/shards.md": "below",
 }
 NOT_RUN = (

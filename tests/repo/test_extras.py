@@ -43,14 +43,15 @@ def needed_by(path: Path) -> Iterator[str]:
 
 
 def test_the_extra_has_what_the_tests_import() -> None:
-    apart = re.search(r"^APART := .*?%,(\w.*) \$\(WITHOUT", (ROOT / "Makefile").read_text(), re.M)
+    names = re.search(r"^OWN_TARGET := ([^:]+)^APART", (ROOT / "Makefile").read_text(), re.M)[1]
+    apart = {ROOT / "tests" / name for name in re.findall(r"[\w/]+", names)}
     installed = {normalized(each.name) for each in requirements_of("test")}
     providers = packages_distributions()
     known = OURS | COME_WITH_OTHERS | sys.stdlib_module_names
     missing = [
         f"{path.relative_to(ROOT)}: {module}"
         for path in (ROOT / "tests").rglob("test_*.py")
-        if path.relative_to(ROOT).parts[1] not in apart[1].split()
+        if apart.isdisjoint(path.parents)
         for module in needed_by(path)
         if module not in known and installed.isdisjoint(map(normalized, providers.get(module, ())))
     ]

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from marram import compiled
-from tests.system import is_alive, linux_only
+from tests.machine import is_alive, linux_only
 
 ROOT = Path(__file__).parents[2]
 

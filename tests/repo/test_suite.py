@@ -19,9 +19,9 @@ def test_the_slow_folders_exist() -> None:
 
 
 def test_only_a_file_without_quick_tests_is_left_unread() -> None:
-    assert quick.is_all_slow(TESTS / "e2e/test_catch_up.py")  # by its folder
+    assert quick.is_all_slow(TESTS / "system/e2e/test_catch_up.py")  # by its folder
     assert quick.is_all_slow(TESTS / "shared/test_waits.py")  # by its mark
-    assert not quick.is_all_slow(TESTS / "e2e/test_sigkill.py")
+    assert not quick.is_all_slow(TESTS / "system/e2e/test_sigkill.py")
     assert not quick.is_all_slow(TESTS / "storage/log/test_log.py")
 
 

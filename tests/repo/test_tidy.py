@@ -31,7 +31,7 @@ UNFORMATTED_TABLES = {
     "src/marram/server/config.py": 1,
     "src/marram/server/node/settings.py": 2,
     "tests/server/test_problems.py": 1,
-    "tests/states/calls.py": 1,
+    "tests/system/states/calls.py": 1,
 }
 """How many blocks of a file the formatter leaves alone. Add none."""
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.e2e.cluster import until
+from tests.machine import not_on_windows
 from tests.server.serving import Running, config_for
-from tests.system import not_on_windows
+from tests.system.e2e.cluster import until
 
 
 @not_on_windows("an end behind unread requests does not show")

@@ -1,6 +1,6 @@
 """--backup-to, --restore-from and --replica-of with a URL, on servers in this process.
 
-The bucket is a directory, or an object store in this process. tests/bucket has a real one.
+The bucket is a directory, or an object store in this process. tests/system/bucket has a real one.
 """
 
 from __future__ import annotations

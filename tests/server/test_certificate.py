@@ -30,9 +30,9 @@ from marram.server.certificate import Certificate, _try, expiry_of
 from marram.server.node.reports.problems import Problems
 from marram.server.tls import Files, Tls
 from tests.cli.running import Cli
-from tests.e2e.test_runbooks import steps
 from tests.server.node.harness import World
 from tests.server.test_problems import Shard, shard  # noqa: F401
+from tests.system.e2e.test_runbooks import steps
 
 BOTH = (Use.SERVER_AUTH, Use.CLIENT_AUTH)
 

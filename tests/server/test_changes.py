@@ -19,8 +19,8 @@ from marram.foundation.protocol.replies import ErrorReply
 from marram.server.app import Server
 from marram.server.node.features import feed_tail
 from tests.api.client.faces import url_of
-from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S, Client, Running, serving
+from tests.system.e2e.cluster import until
 
 
 @pytest.fixture

@@ -20,11 +20,11 @@ from marram.foundation.protocol.frames import Op, encode_request
 from marram.foundation.protocol.replies import OK, PONG, QUEUED
 from marram.lab.bench.protocols import make_wire
 from marram.lab.bench.target import Endpoint
-from tests.e2e.cluster import until
+from tests.machine import needs_lua
 from tests.server.serving import GatedEnv, Running, serving, wire
 from tests.server.two_shards import follower_of
 from tests.simulated.faulty import Fault, FaultyEnv
-from tests.system import needs_lua
+from tests.system.e2e.cluster import until
 
 pytestmark = pytest.mark.slow
 

@@ -1,4 +1,4 @@
-"""The web console's files and its manual. tests/console has the tests that need a browser."""
+"""The web console's files and its manual. tests/system/console has the tests in a browser."""
 
 from __future__ import annotations
 

@@ -16,9 +16,9 @@ from unittest.mock import patch
 import pytest
 
 from marram.server.app import Server
-from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S, GatedEnv, Running, serving
 from tests.server.test_replication import Servers, gated
+from tests.system.e2e.cluster import until
 
 
 def send_and_half_close(running: Running, method: str, path: str, body: object) -> HTTPConnection:

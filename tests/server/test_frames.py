@@ -19,8 +19,8 @@ from marram.foundation.protocol.frames import (
 )
 from marram.foundation.protocol.replies import Simple
 from tests.api.client.spread import await_voters, group
-from tests.e2e.cluster import until
 from tests.server.serving import Client, GatedEnv, Running, serving, wire
+from tests.system.e2e.cluster import until
 
 OK = FrameReply(Status.OK, b"")
 NOT_FOUND = FrameReply(Status.NOT_FOUND, b"")

@@ -36,8 +36,8 @@ from marram.grpc import (  # noqa: E402
     marram_pb2,
 )
 from marram.server.listeners.grpc.key_values import SERVICE  # noqa: E402
-from tests.e2e.cluster import until  # noqa: E402
 from tests.server.serving import DEADLINE_S, Running, serving  # noqa: E402
+from tests.system.e2e.cluster import until  # noqa: E402
 
 
 @pytest.fixture(params=["uvloop", "asyncio"])

@@ -16,7 +16,7 @@ grpc = pytest.importorskip("grpc", reason="grpcio is not installed: pip install 
 
 from marram.grpc import GetRequest, KVStub, PutRequest, WatchRequest  # noqa: E402
 from tests.depth import SEED, deep  # noqa: E402
-from tests.e2e.process import ServerProcess  # noqa: E402
+from tests.system.e2e.process import ServerProcess  # noqa: E402
 
 FRAMES = deep(5_000)
 MESSAGES = deep(1_000)

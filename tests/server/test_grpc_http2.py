@@ -24,10 +24,10 @@ from marram.server.listeners.grpc.key_values import _SHORT_BATCH, KeyValues  # n
 from marram.server.listeners.grpc.listener import GrpcListener  # noqa: E402
 from marram.server.listeners.grpc.wire import Status  # noqa: E402
 from tests.depth import SEED, deep  # noqa: E402
-from tests.e2e.cluster import until  # noqa: E402
 from tests.server import http2_client as h2  # noqa: E402
 from tests.server.http2_client import Client, frame, message  # noqa: E402
 from tests.server.serving import DEADLINE_S, GatedEnv, Running, serving  # noqa: E402
+from tests.system.e2e.cluster import until  # noqa: E402
 
 LOGIN = {"authorization": "Bearer sesame"}
 KEY = GetRequest(key=b"k").SerializeToString()

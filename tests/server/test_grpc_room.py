@@ -32,9 +32,6 @@ from marram.server.listeners.grpc import http2  # noqa: E402
 from marram.server.listeners.grpc.wire import MessageDecoder, Status, has_more_fields  # noqa: E402
 from marram.server.listeners.operations import OPS_MAX  # noqa: E402
 from tests.depth import SEED  # noqa: E402
-from tests.e2e.cluster import ask  # noqa: E402
-from tests.e2e.group import Group  # noqa: E402
-from tests.e2e.process import ServerProcess  # noqa: E402
 from tests.polling import until  # noqa: E402
 from tests.server import http2_client as h2  # noqa: E402
 from tests.server.http2_client import Client, message  # noqa: E402
@@ -50,6 +47,9 @@ from tests.server.test_grpc_http2 import (  # noqa: E402
     start,
     tick,
 )
+from tests.system.e2e.cluster import ask  # noqa: E402
+from tests.system.e2e.group import Group  # noqa: E402
+from tests.system.e2e.process import ServerProcess  # noqa: E402
 
 __all__ = ["start"]
 

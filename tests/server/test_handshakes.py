@@ -1,4 +1,4 @@
-"""Today's servers and those of the last release: recorded frames, by tests/upgrade/record.py.
+"""Today's servers and those of the last release: frames that upgrade/record.py has recorded.
 
 The other end of each connection is the recording. If one of these tests fails, servers of that
 release and of this one would refuse each other in the middle of an upgrade:

@@ -19,8 +19,8 @@ import pytest
 
 from marram.foundation.protocol.replies import OK
 from marram.server.listeners.http.listener import BODY_FOLLOWS, _ResponseTransport
-from tests.e2e.cluster import until
 from tests.server.serving import GatedEnv, Running, serving
+from tests.system.e2e.cluster import until
 
 JSON = {"Content-Type": "application/json"}
 

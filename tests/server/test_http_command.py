@@ -20,9 +20,9 @@ from marram.server.control.table import TABLE
 from marram.server.listeners.http.json_slices import Sliced, in_turns
 from marram.server.listeners.recent import COLUMNS
 from marram.storage.store.keyspace_reader import PASSED_KEYS
+from tests.machine import needs_lua
 from tests.server.serving import DEADLINE_S, Running, serving
 from tests.server.test_http import Answer, Web
-from tests.system import needs_lua
 
 
 @pytest.fixture(scope="module")

@@ -9,10 +9,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import marram
 from tests.cli.test_queues import fill
-from tests.e2e.cluster import until
 from tests.server.serving import serving
 from tests.server.test_http import Web
 from tests.server.two_shards import name_on, two_shards
+from tests.system.e2e.cluster import until
 
 COUNTS = {"ready": 2, "delayed": 1, "taken": 1, "lost": 1, "dead": 1}
 ODD = 'a/"b"\\ {é}\n'

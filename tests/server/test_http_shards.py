@@ -24,10 +24,10 @@ from marram.server.listeners.refused import Refused
 from marram.server.node.features.definitions import Versioning
 from marram.server.raft.descriptions import GroupMember, ShardMembers
 from marram.server.sharding.exchange import Exchange
-from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S, Client, Running, serving
 from tests.server.test_tls import Office
 from tests.server.two_shards import two_shards
+from tests.system.e2e.cluster import until
 
 EVE = {"Authorization": f"Basic {b64encode(b'eve:secret').decode()}"}
 

@@ -26,8 +26,8 @@ from marram.server.listeners.connection import (
     Connection,
     ConnectionRegistry,
 )
-from tests.e2e.cluster import until
 from tests.server.serving import Client, GatedEnv, Running, serving, wire
+from tests.system.e2e.cluster import until
 
 OK = Simple("OK")
 MIB = 1 << 20

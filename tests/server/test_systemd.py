@@ -18,9 +18,9 @@ from marram.errors import InvalidArgument
 from marram.foundation.env import posix_env
 from marram.server.app import Server
 from marram.server.systemd import listeners, notify
-from tests.e2e.cluster import until
 from tests.ports import free_ports
 from tests.server.serving import DEADLINE_S, config_for
+from tests.system.e2e.cluster import until
 
 
 def handed_over(sock: socket.socket, name: str) -> dict[str, str]:

@@ -26,8 +26,8 @@ from marram.foundation.protocol.frames import FrameReplyParser, Op, encode_reque
 from marram.server.app import Server  # noqa: E402
 from marram.server.config import ServerConfig  # noqa: E402
 from marram.server.tls import Files, Tls  # noqa: E402
-from tests.e2e.cluster import until  # noqa: E402
 from tests.server.serving import Client, Running, serving  # noqa: E402
+from tests.system.e2e.cluster import until  # noqa: E402
 
 
 class Office:

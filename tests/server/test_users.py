@@ -16,8 +16,8 @@ import marram
 from marram.errors import InvalidArgument
 from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
 from marram.foundation.protocol.replies import Simple
-from tests.e2e.cluster import until
 from tests.server.serving import Client, Running, serving
+from tests.system.e2e.cluster import until
 
 RULES = b"on >secret ~mine:* %R~ours:* +get +set +scanrange +changes".split()
 

@@ -15,10 +15,10 @@ import marram
 from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.server.listeners.connection import TURN_REQUESTS
-from tests.e2e.process import ServerProcess
 from tests.server.serving import Client, serving, wire
 from tests.server.test_replication import HELLO
 from tests.server.test_resp import the_connection
+from tests.system.e2e.process import ServerProcess
 
 pytest.importorskip("lupa", reason="lupa is not installed: there are no scripts")
 

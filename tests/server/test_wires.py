@@ -18,8 +18,8 @@ from marram.foundation.protocol.resp import RespLimits
 from marram.server import commit
 from marram.server.app import Server
 from marram.server.listeners.resp import HAVE_EPOLL, EpollListener, RespConnection
-from tests.e2e.process import Replies, ServerProcess, command
 from tests.server.serving import Client, Running, serving, wire
+from tests.system.e2e.process import Replies, ServerProcess, command
 
 
 class Faulty(RespConnection):

@@ -11,8 +11,8 @@ from marram.api.client.url import Target
 from marram.cli.cluster.rebalance import spread
 from marram.cli.cluster.status import ask_status
 from marram.server.app import Server
-from tests.e2e.cluster import until
 from tests.server.serving import Running, serving
+from tests.system.e2e.cluster import until
 
 
 @contextmanager

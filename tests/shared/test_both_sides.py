@@ -12,11 +12,11 @@ from marram.foundation.env.layout import MEMBER
 from marram.shared import connect
 from marram.shared.backup_plans import asked_plan
 from tests.api.client.faces import open_shared, visit
+from tests.machine import not_on_windows
 from tests.shared.crowd import owners
 from tests.shared.test_moves import program, shared
 from tests.shared.test_processes import PATIENCE_S, owner_of, until
 from tests.shared.test_removed import empty
-from tests.system import not_on_windows
 
 pytestmark = pytest.mark.slow
 

@@ -1,4 +1,4 @@
-"""A shared directory with `backup_to`. Its bucket is a directory; tests/bucket has those of S3."""
+"""A shared directory with `backup_to`. Its bucket is a directory; tests/system/bucket uses S3."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.objects import DirectoryObjects, locate
 from marram.storage.bucket.uploader import Uploader
 from tests.api.client.faces import visit
-from tests.e2e.process import ServerProcess
 from tests.shared.crowd import owners
 from tests.shared.test_moves import is_here, shared
 from tests.shared.test_processes import PATIENCE_S, kill, owner_of, until
+from tests.system.e2e.process import ServerProcess
 
 pytestmark = pytest.mark.slow
 

@@ -23,9 +23,9 @@ from marram.server.listeners import local
 from marram.shared import connect as place
 from marram.shared.connect import decode_error, encode_error
 from tests.api.client.faces import open_shared, wait_ended
+from tests.machine import state_of
 from tests.server.serving import config_for, serving
 from tests.shared.test_processes import owner_of
-from tests.system import state_of
 
 
 def shared(directory: Path, **options: Any) -> marram.RemoteDB:

@@ -20,8 +20,8 @@ from marram.foundation.env.current import system
 from marram.foundation.env.polling import wait_readable
 from marram.foundation.protocol.resp_client import encode_command
 from marram.server.listeners.connection import LAST_REQUEST_S
-from tests.e2e.cluster import until
 from tests.foundation.env.test_macos import owner
+from tests.system.e2e.cluster import until
 
 
 @pytest.mark.skipif(not system.DRAINS_AFTER_SHUTDOWN, reason="there the owner says that it closes")

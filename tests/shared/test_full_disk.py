@@ -9,10 +9,10 @@ import pytest
 
 import marram
 from tests.api.client.faces import visit
-from tests.e2e.disks import mount
 from tests.shared.crowd import owners
 from tests.shared.test_moves import ENGINES, come_back, shared
 from tests.shared.test_processes import until
+from tests.system.e2e.disks import mount
 
 pytestmark = pytest.mark.slow
 

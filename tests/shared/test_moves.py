@@ -31,10 +31,10 @@ from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
 from tests.api.queues.waiters import waiting
 from tests.beside import beside
 from tests.depth import DEPTH, SEED, drawn
+from tests.machine import IS_WINDOWS, SIGKILL
 from tests.server.serving import DEADLINE_S, serving
 from tests.shared.crowd import owners
 from tests.shared.test_processes import PATIENCE_S, owner_of, until
-from tests.system import IS_WINDOWS, SIGKILL
 
 ROOT = Path(__file__).parents[2]
 ENGINES = ("memory", "lsm")

@@ -23,9 +23,9 @@ from marram.shared import connect as place
 from marram.shared.sharing import Sharing
 from tests import polling
 from tests.api.client.faces import LINGER_S, open_shared, wait_ended
+from tests.machine import SIGKILL, is_alive, linux_only
 from tests.server.serving import DEADLINE_S
 from tests.shared.crew import METHODS
-from tests.system import SIGKILL, is_alive, linux_only
 
 CREW = Path(__file__).with_name("crew.py")
 KILLS = 4

@@ -27,9 +27,9 @@ from marram.adapters.docket import connection_pool
 from marram.cli.run import run_program
 from marram.shared import keepalive as keeper
 from tests.api.client.faces import wait_ended
+from tests.machine import is_alive
 from tests.polling import until
 from tests.server.serving import DEADLINE_S
-from tests.system import is_alive
 
 STORE: dict[str, Any] = {"linger": 0.1, "durability": "interval"}
 

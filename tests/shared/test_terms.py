@@ -18,11 +18,11 @@ from marram.adapters.location import Location
 from marram.cli import app
 from marram.diskcache import Cache
 from marram.shared.terms import DEFAULT_TERMS, weaker_terms
-from tests.e2e.process import ServerProcess
 from tests.server.serving import serving
 from tests.shared.crowd import owners
 from tests.shared.test_moves import shared
 from tests.shared.test_processes import kill, owner_of
+from tests.system.e2e.process import ServerProcess
 
 EVICTS: dict[str, Any] = {"max_bytes": 1 << 20, "eviction": "lru"}
 WEAKER = pytest.mark.parametrize("weaker", [{"durability": "none"}, EVICTS], ids=["none", "lru"])

@@ -10,10 +10,10 @@ import pytest
 
 from marram.shared import local_host
 from tests.api.client.faces import visit, wait_ended
+from tests.machine import linux_only
 from tests.server.serving import DEADLINE_S
 from tests.shared.test_moves import shared
 from tests.shared.test_processes import until
-from tests.system import linux_only
 
 MANY_CACHES = """
 import os, resource, sys, threading, time

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from tests.system import IS_WINDOWS
+from tests.machine import IS_WINDOWS
 
 
 @pytest.fixture(autouse=True)

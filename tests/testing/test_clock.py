@@ -20,8 +20,8 @@ from marram.testing import FakeClock
 from tests.api.queues.test_tasks import listeners, work
 from tests.api.queues.test_worker import on_a_loop, working
 from tests.api.queues.waiters import waiting
-from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S
+from tests.system.e2e.cluster import until
 
 HOUR = 3600
 LONG = 1000 * HOUR

@@ -31,8 +31,8 @@ from marram.testing import (
     instance,
     redirected,
 )
+from tests.machine import needs_lua, not_on_windows
 from tests.polling import until
-from tests.system import needs_lua, not_on_windows
 
 
 def wait_for_blocked(client: redis.Redis) -> None:

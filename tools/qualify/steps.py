@@ -121,7 +121,7 @@ STAGES: Final[tuple[tuple[Step, ...], ...]] = (
             # Two seeds in a row give each system both engines.
             """for seed in $SEED $(($SEED + 1)); do
                 make test-network TEST_DEPTH=3 TEST_SEED=$seed \\
-                    ARGS='-rP tests/network/test_random_faults.py'
+                    ARGS='-rP tests/system/network/test_random_faults.py'
             done""",
             needs=_HOSTS,
             counts={"faults": r"^(\d+) faults, ", "checked operations": r", (\d+) operations$"},
@@ -159,7 +159,8 @@ STAGES: Final[tuple[tuple[Step, ...], ...]] = (
         Step(
             "growth",
             "A cluster grows from 1 to 12 shards and shrinks again, under load and with kills",
-            "make test-slow TEST_DEPTH=1 TEST_SEED=$SEED ARGS='-rP tests/e2e/test_growth.py'",
+            "make test-slow TEST_DEPTH=1 TEST_SEED=$SEED"
+            " ARGS='-rP tests/system/e2e/test_growth.py'",
             counts={"kills": r"^(\d+) kills$", "checked writes": r"^(\d+) writes; "},
             at_least={"kills": 22},
         ),
@@ -199,8 +200,8 @@ STAGES: Final[tuple[tuple[Step, ...], ...]] = (
         Step(
             "ways",
             "The tests for which CI draws one engine or case, compiled, with each of them",
-            """drawing=$(git grep -l 'import.* drawn' 'tests/*/test_*.py' ':!tests/upgrade' \\
-                ':!tests/guarantees' | xargs)
+            """drawing=$(git grep -l 'import.* drawn' 'tests/*/test_*.py' \\
+                ':!tests/system/upgrade' ':!tests/system/guarantees' | xargs)
             make test-slow TEST_WAYS=all TEST_SEED=$SEED \\
                 ARGS="tests/commands tests/server/node $drawing"
             """,
@@ -258,7 +259,7 @@ STAGES: Final[tuple[tuple[Step, ...], ...]] = (
             "The tests of PostgreSQL on its newest release",
             """micromamba create -qy -p $WORK/newest --override-channels -c conda-forge postgresql
             POSTGRES_BIN=$WORK/newest/bin make test-slow \\
-                ARGS='-k postgres tests/foreign tests/contract tests/api/client'
+                ARGS='-k postgres tests/foreign tests/system/contract tests/api/client'
             $WORK/newest/bin/postgres --version""",
             needs=("micromamba", "pgbouncer"),
         ),

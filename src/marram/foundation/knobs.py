@@ -10,7 +10,7 @@ Knobs are for marram's own tests, and are not options: they change from release 
 may change speed and memory use, but never a result. So a number on which a stored format or a
 protocol depends is not a knob, and processes with different knobs work together.
 
-Not here: how far each knob can shrink (tests/stress/knobs.py).
+Not here: how far each knob can shrink (tests/system/stress/knobs.py).
 Threading: constants.
 """
 

@@ -18,9 +18,9 @@ from tests.api.client.spread import address_of
 from tests.api.client.test_removed_shard import both_faces, jobs
 from tests.api.client.test_replicas import pair as pair  # noqa: PLC0414 - a fixture
 from tests.api.client.test_shards import connected
-from tests.e2e.cluster import until
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S, serving
+from tests.system.e2e.cluster import until
 
 pytestmark = pytest.mark.slow
 

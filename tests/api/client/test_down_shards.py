@@ -24,7 +24,7 @@ from tests.api.client.faces import Blocking, LoopThread, awaited, url_of
 from tests.api.client.spread import await_groups, await_rest, group, take, two_groups
 from tests.api.client.test_shards import connected
 from tests.beside import beside
-from tests.e2e.cluster import until
+from tests.system.e2e.cluster import until
 
 HERE, THERE = b"{a}", b"{b}"  # in the first shard, and in the second
 

@@ -19,9 +19,9 @@ from marram.foundation.coding.slots import SLOTS
 from tests.api.client.faces import Blocking, url_of
 from tests.api.client.spread import address_of, await_groups, await_rest, await_voters, group, take
 from tests.api.client.test_shards import connected
-from tests.e2e.cluster import until
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S, Running, serving
+from tests.system.e2e.cluster import until
 
 pytestmark = pytest.mark.slow
 both_faces = pytest.mark.parametrize("face", ["blocking", "asyncio"])

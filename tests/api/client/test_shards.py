@@ -32,8 +32,8 @@ from tests.api.client.spread import (
     two_groups,
 )
 from tests.beside import beside
-from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S, Running, serving
+from tests.system.e2e.cluster import until
 
 Two = tuple[Running, Running]
 

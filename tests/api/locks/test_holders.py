@@ -27,9 +27,9 @@ from marram.foundation.coding.batch import DELETE, OWN_KEYSPACE, decode
 from marram.storage.store.commit.wait_queue import ThreadListener
 from marram.testing import FakeClock
 from tests.api.client.faces import FACES, opened
-from tests.e2e.cluster import until
+from tests.machine import not_on_windows
 from tests.server.serving import DEADLINE_S
-from tests.system import not_on_windows
+from tests.system.e2e.cluster import until
 
 ENTRIES = b"marram-locks/{x}/"
 

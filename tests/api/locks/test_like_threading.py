@@ -15,9 +15,9 @@ from marram.api.locks import aio_lock
 from marram.api.recipes import coroutines
 from marram.foundation.env.alarms import ignoring
 from tests.api.client.faces import opened
-from tests.e2e.cluster import until
+from tests.machine import is_alive, not_on_windows
 from tests.server.serving import DEADLINE_S
-from tests.system import is_alive, not_on_windows
+from tests.system.e2e.cluster import until
 
 
 class Hurried:

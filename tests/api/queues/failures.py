@@ -21,9 +21,9 @@ import marram
 from marram.api.recipes.stepping import Stepper
 from marram.commands import queue_steps as steps
 from marram.foundation.coding.queue_keys import root_of
-from tests.e2e.cluster import until
+from tests.machine import not_on_windows
 from tests.server.serving import DEADLINE_S
-from tests.system import not_on_windows
+from tests.system.e2e.cluster import until
 
 FUNCTIONS = []
 ENDING_STEPS = (steps.DONE, steps.DONE_AND_TAKE, steps.SUCCEED, steps.SUCCEED_AND_TAKE)

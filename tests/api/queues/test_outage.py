@@ -10,10 +10,10 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 import marram
-from tests.e2e.cluster import until
 from tests.foreign.postgres_server import postgres
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S, serving
+from tests.system.e2e.cluster import until
 
 
 @pytest.fixture(params=["marram", "postgres"])

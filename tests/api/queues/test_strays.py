@@ -9,8 +9,8 @@ import pytest
 import marram
 from tests.api.client.faces import opened, url_of
 from tests.api.embedded.test_aio import run
-from tests.e2e.cluster import until
 from tests.server.serving import Running, config_for
+from tests.system.e2e.cluster import until
 
 STEP = (b"STEP", b"marram-queues/{q}/")
 

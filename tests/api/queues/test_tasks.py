@@ -1,4 +1,4 @@
-"""Tasks: names, arguments and results. tests/contract/test_tasks.py has them on each handle."""
+"""Tasks: names, arguments and results. tests/system/contract has them on each handle."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ from tests.api.client.faces import url_of
 from tests.api.queues.test_worker import lose, on_a_loop, working
 from tests.api.queues.waiters import waiting
 from tests.api.recipes.test_stepping import commands, parked
-from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S, serving
 from tests.simulated.disk import MemoryEnv
+from tests.system.e2e.cluster import until
 
 if TYPE_CHECKING:
     from collections.abc import Sized

@@ -16,8 +16,8 @@ import marram
 from marram.api.recipes import leases
 from marram.api.recipes.leases import Lease
 from marram.foundation.env import posix_env
-from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S
+from tests.system.e2e.cluster import until
 
 TTL_S = 0.06
 

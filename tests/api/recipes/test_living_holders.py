@@ -12,8 +12,8 @@ from marram.api.recipes.coroutines import done
 from marram.lab.prove.relay import Relay
 from tests.api.client.faces import FACES, SHARED, Blocking, opened
 from tests.api.embedded.test_aio import run
-from tests.e2e.cluster import until
 from tests.server.serving import Running, config_for
+from tests.system.e2e.cluster import until
 
 
 @pytest.mark.slow

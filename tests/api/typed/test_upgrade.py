@@ -1,4 +1,4 @@
-"""upgrade= converts the stored data of older classes. tests/contract has each way of reading."""
+"""upgrade= converts the stored data of older classes; tests/system/contract has each read."""
 
 import json
 import pickle

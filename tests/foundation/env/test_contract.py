@@ -11,7 +11,7 @@ import pytest
 from marram.foundation.env import Env, new_env
 from marram.foundation.env.api import DirectoryBusy
 from marram.foundation.env.runtime import Runtime
-from tests.system import IS_WINDOWS, not_on_windows
+from tests.machine import IS_WINDOWS, not_on_windows
 
 
 @pytest.fixture(params=["real"] if IS_WINDOWS else ["real", "memory", "faulty without faults"])

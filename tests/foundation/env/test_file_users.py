@@ -19,8 +19,8 @@ from marram.foundation.env.file_users import admit_to_socket
 from marram.server.app import Server
 from marram.shared.connect import OwnerConnector
 from tests.api.client.faces import open_shared
+from tests.machine import linux_only
 from tests.server.serving import DEADLINE_S, config_for
-from tests.system import linux_only
 
 SITE = 65534
 

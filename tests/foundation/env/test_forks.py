@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.process import ServerProcess
 from tests.hookless import HOOKLESS
-from tests.system import linux_only
+from tests.machine import linux_only
+from tests.system.e2e.process import ServerProcess
 
 FORKS = pytest.mark.parametrize("fork", ["os.fork", "hookless_fork"])
 

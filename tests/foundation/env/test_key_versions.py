@@ -13,7 +13,7 @@ import pytest
 from marram.foundation.env.file import NO_FD
 from marram.foundation.env.kernel import FileWatch, mark_thread_end
 from marram.foundation.env.key_versions import KeyVersions, KeyVersionWriter
-from tests.system import linux_only
+from tests.machine import linux_only
 
 OWNER = """
 import sys

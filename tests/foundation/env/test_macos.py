@@ -26,8 +26,8 @@ from marram.foundation.protocol.resp_client import encode_command
 from marram.server.app import Server
 from marram.server.listeners import connection
 from tests.api.client.faces import wait_ended
+from tests.machine import IS_LINUX
 from tests.server.serving import config_for
-from tests.system import IS_LINUX
 
 SIMULATION = Path(__file__).parents[2] / "simulated" / "macos"
 F_FULLFSYNC = 51

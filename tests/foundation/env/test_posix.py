@@ -32,8 +32,8 @@ import marram
 from marram.foundation.env import PosixEnv, posix_env, runtime
 from marram.foundation.env import file as file_module
 from marram.foundation.env.api import Child, DirectoryBusy
+from tests.machine import IS_LINUX, counts_imports, linux_only, open_files, state_of
 from tests.polling import until
-from tests.system import IS_LINUX, counts_imports, linux_only, open_files, state_of
 
 ENV = PosixEnv()
 

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.system import linux_only
+from tests.machine import linux_only
 
 # What it lacks, of all that marram uses first.
 UNKNOWN = "import sys; sys.modules |= {'fcntl': None, 'resource': None}"

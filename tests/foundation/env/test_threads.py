@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.process import ServerProcess
 from tests.foreign.postgres_server import postgres
+from tests.system.e2e.process import ServerProcess
 
 PRELUDE = """
 import _thread, marram, os, sys, threading, time

@@ -15,7 +15,7 @@ import pytest
 from marram.errors import Unsupported
 from marram.lab.prove.machine import Machine, build_shim
 from marram.lab.prove.supervisor import descendants, state_and_parent
-from tests.e2e.cluster import until
+from tests.system.e2e.cluster import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="`marram prove` needs Linux")
 

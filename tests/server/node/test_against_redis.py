@@ -13,9 +13,9 @@ from marram.foundation.protocol.resp import encode
 from marram.foundation.protocol.resp_client import ReplyParser
 from marram.server.control.table import TABLE
 from marram.server.node.settings import Settings
-from tests.differential.redis_oracle import MISSING, Connection, redis_server
+from tests.machine import needs_lua
 from tests.server.node.harness import PENDING, Client, World
-from tests.system import needs_lua
+from tests.system.differential.redis_oracle import MISSING, Connection, redis_server
 
 pytestmark = [
     pytest.mark.redis,

@@ -16,10 +16,10 @@ from marram.foundation.protocol.replies import OK, ErrorReply, Push
 from marram.server.node.access.categories import categories
 from marram.server.node.session import Session
 from tests.depth import deep
+from tests.machine import needs_lua
 from tests.server.node.harness import Client, World
 from tests.server.node.replicas import Net
 from tests.server.node.test_every_command import LEAVES
-from tests.system import needs_lua
 
 RULES = "~mine:* ~*:shared %R~ours:* %W~out:* &* +@all -@admin"
 # No call has this word. It is in all names and values that the user must not see.

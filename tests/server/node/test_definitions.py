@@ -16,13 +16,13 @@ from marram.server.node.features.definitions import Versioning
 from marram.server.node.settings import Settings
 from marram.server.sharding.exchange import Exchange
 from tests.depth import SEED, deep
+from tests.machine import needs_lua
 from tests.server.node.harness import PENDING, Client, World
 from tests.server.node.lives import vanish
 from tests.server.node.replicas import Net
 from tests.server.node.test_lost_shards import HIGH, LOW, VOTE_MS, backup_of, bring_back, halves
 from tests.server.node.test_shards import begin, is_held, shard
 from tests.simulated.disk import MemoryEnv
-from tests.system import needs_lua
 
 pytestmark = pytest.mark.slow
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, Push
+from tests.machine import needs_lua
 from tests.server.node.harness import Client, World
-from tests.system import needs_lua
 
 
 def info(client: Client, name: str) -> str:

@@ -17,8 +17,8 @@ from marram.foundation.protocol.replies import OK, ErrorReply, loose
 from marram.server.node.clients import NOT_RUN
 from marram.server.node.deferred import Deferred
 from marram.server.node.key_slots import OWN_CLIENT
+from tests.machine import needs_lua
 from tests.server.node.harness import Client, World
-from tests.system import needs_lua
 
 ELEMENTS = [b"%0700d" % n for n in range(200)]
 assert sum(map(len, ELEMENTS)) > LARGE_COLLECTION_BYTES

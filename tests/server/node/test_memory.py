@@ -8,8 +8,8 @@ from marram import compiled
 from marram.errors import OutOfMemory
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.storage.engines.engine import LARGE_BYTES
+from tests.machine import needs_lua
 from tests.server.node.harness import Client, World
-from tests.system import needs_lua
 
 REFUSED = "OOM not enough memory"
 

@@ -9,10 +9,10 @@ import pytest
 
 from marram.foundation.protocol.replies import NO_REPLY, OK, ErrorReply, Push, Reply
 from marram.server.node.deferred import Deferred
+from tests.machine import needs_lua
 from tests.server.node.harness import Client, World
 from tests.server.node.replicas import Net, NetHooks
 from tests.server.node.test_large_values import ELEMENTS, begin
-from tests.system import needs_lua
 
 End = Callable[[], object]
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from marram.foundation.protocol.replies import OK, QUEUED
+from tests.machine import needs_lua
 from tests.server.node.harness import PENDING, Client, World
-from tests.system import needs_lua
 
 READER = "#!lua flags=no-writes\nreturn 12"
 LIBRARY = """#!lua name=lib

@@ -1,4 +1,4 @@
-"""SYNC on one node. tests/differential/test_copies.py gives its files to Redis."""
+"""SYNC on one node. tests/system/differential/test_copies.py gives its files to Redis."""
 
 from __future__ import annotations
 

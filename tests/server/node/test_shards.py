@@ -23,12 +23,12 @@ from marram.server.sharding.shard_leader import ShardLeader
 from marram.server.sharding.slot_migration import SlotImporter
 from marram.storage.store.store import ARRIVES_KEY
 from tests.depth import SEED, deep
+from tests.machine import needs_lua
 from tests.server.node import harness
 from tests.server.node.harness import PENDING, Client, World
 from tests.server.node.replicas import Net
 from tests.server.node.watching import Watcher, check
 from tests.simulated.disk import MemoryEnv
-from tests.system import needs_lua
 
 
 @pytest.fixture

@@ -17,11 +17,11 @@ from marram.server.node.access import rights
 from marram.server.node.features import users
 from marram.server.node.settings import ReplicationSettings, Settings
 from tests.depth import SEED
+from tests.machine import needs_lua
 from tests.server.node.harness import PENDING, Client, World
 from tests.server.node.replicas import Net, told
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault
-from tests.system import needs_lua
 
 
 def row_of(world: World) -> bytes:

@@ -1,4 +1,4 @@
-"""Commands that wait, beside what tests/differential/test_waiting.py compares with Redis."""
+"""Commands that wait, beside what tests/system/differential/test_waiting.py compares with Redis."""
 
 from __future__ import annotations
 

@@ -17,10 +17,10 @@ from marram.server.sharding.shard import KEYSPACES_IN_USE
 from marram.server.sharding.shard_leader import ShardLeader
 from marram.server.sharding.slot_migration import SlotImporter
 from tests.depth import SEED, deep
+from tests.machine import needs_lua
 from tests.server.node.harness import PENDING, Client
 from tests.server.node.replicas import Net
 from tests.server.node.test_shards import begin, move, shard
-from tests.system import needs_lua
 
 MOVING = str(slot_of(b"moves"))  # a slot that no other key of these tests has
 

@@ -1,4 +1,4 @@
-"""DUMP's payloads (rdb.py); in tests/differential/test_dump.py Redis reads them."""
+"""DUMP's payloads (rdb.py); in tests/system/differential/test_dump.py Redis reads them."""
 
 from __future__ import annotations
 

@@ -11,9 +11,9 @@ from typing import NamedTuple
 from marram.api.embedded.db import DB
 from marram.foundation.coding.batch import DATABASES
 from marram.storage.interchange.dump import parse_line
-from tests.crash.history import DIRECTORY, State, state_of
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.windows_disk import WindowsDisk
+from tests.system.crash.history import DIRECTORY, State, state_of
 
 GOLDEN = Path(__file__).parents[2] / "golden"
 _NOW_MS = 2_000_000_000_000  # after the stores were made, and before what is to stay

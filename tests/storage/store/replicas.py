@@ -17,8 +17,8 @@ from marram.storage.store import opening
 from marram.storage.store.history import Mark
 from marram.storage.store.replica.install import Installation
 from marram.storage.store.store import Store
-from tests.crash.history import options_of
 from tests.simulated.disk import MemoryEnv
+from tests.system.crash.history import options_of
 
 DIRECTORY = "/data/db"
 OTHER = "/data/other"

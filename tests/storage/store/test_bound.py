@@ -12,10 +12,10 @@ from marram.errors import OutcomeUnknown, StoreFailed
 from marram.foundation.coding.batch import put_of
 from marram.foundation.native.key_hashes import KeyHashes
 from marram.storage.store.commit.uncommitted import ReplicatingKeys
-from tests.crash.history import VARIANTS, options_of
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.store.replicas import DIRECTORY, open_store, put
+from tests.system.crash.history import VARIANTS, options_of
 
 
 def test_the_committed_position_is_durable_and_within_the_bound() -> None:

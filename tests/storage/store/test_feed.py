@@ -28,10 +28,10 @@ from marram.foundation.coding.event import TAKEN_KEY, Event, Scope, events_of, r
 from marram.foundation.coding.slots import Slots, slot_of
 from marram.storage.store.read.feed import Feed
 from marram.storage.store.store import Store
-from tests.crash.history import VARIANTS
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.store.replicas import open_store
+from tests.system.crash.history import VARIANTS
 
 HISTORIES = range(4)
 

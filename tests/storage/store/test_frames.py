@@ -28,7 +28,6 @@ from marram.storage.log.format import FILE_HEADER_SIZE
 from marram.storage.log.tail import Frame
 from marram.storage.store.store import Store
 from marram.storage.store.write.frames import batches_of as taken_apart
-from tests.crash.history import VARIANTS, History, options_of
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.store.replicas import (
@@ -40,6 +39,7 @@ from tests.storage.store.replicas import (
     read_all,
     state_of,
 )
+from tests.system.crash.history import VARIANTS, History, options_of
 
 KEEP = 1 << 30
 

@@ -28,8 +28,8 @@ from marram.errors import Closed, Conflict, InvalidArgument, Moved, Reentered
 from marram.foundation.coding.event import Scope
 from marram.foundation.options import ENGINES
 from marram.storage.store.commit.wait_queue import ThreadListener
+from tests.machine import open_files
 from tests.polling import until
-from tests.system import open_files
 
 pytestmark = pytest.mark.slow
 

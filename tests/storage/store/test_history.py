@@ -23,7 +23,6 @@ from marram.storage.store.replica.rollback import truncate
 from marram.storage.store.store import Store
 from marram.storage.tools.convert import convert
 from marram.storage.tools.verify import verify_directory
-from tests.crash.history import VARIANTS
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.store.replicas import (
@@ -36,6 +35,7 @@ from tests.storage.store.replicas import (
     put,
     read_all,
 )
+from tests.system.crash.history import VARIANTS
 
 KEEP = 1 << 30
 

@@ -28,7 +28,6 @@ from marram.storage.store.history import Mark
 from marram.storage.store.replica.install import Installation
 from marram.storage.store.store import Store
 from marram.storage.tools.verify import verify_directory
-from tests.crash.history import VARIANTS, options_of
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.store.replicas import (
@@ -41,6 +40,7 @@ from tests.storage.store.replicas import (
     rows_of,
     state_of,
 )
+from tests.system.crash.history import VARIANTS, options_of
 
 KEEP = 1 << 30
 

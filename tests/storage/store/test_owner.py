@@ -21,8 +21,8 @@ from marram.errors import Locked, NotAStore, ReadOnly, StoreFailed
 from marram.foundation.env import posix_env
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import DirectoryLock
+from tests.machine import IS_LINUX, linux_only
 from tests.simulated.disk import MemoryEnv
-from tests.system import IS_LINUX, linux_only
 
 DIRECTORY = "/data/db"
 ENGINES = ["memory", "lsm"]

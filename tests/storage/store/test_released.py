@@ -17,10 +17,10 @@ from marram.storage.bucket.choice import choose
 from marram.storage.tools.convert import convert
 from marram.storage.tools.restore import restore
 from marram.storage.tools.verify import verify_directory
-from tests.crash.history import DIRECTORY
 from tests.depth import SEED, deep
 from tests.each import for_each
 from tests.golden.make_stores import User
+from tests.machine import needs_lua
 from tests.server.serving import serving
 from tests.simulated.disk import MemoryEnv
 from tests.storage.store.released import (
@@ -32,7 +32,7 @@ from tests.storage.store.released import (
     files_of,
     shown,
 )
-from tests.system import needs_lua
+from tests.system.crash.history import DIRECTORY
 
 EARLIER = [each for each in STORES if each.release in TRANSLATED]
 

@@ -15,11 +15,11 @@ from marram.storage.log.decoder import LogDecoder, read_header
 from marram.storage.store.history import Mark
 from marram.storage.store.replica.rollback import truncate
 from marram.storage.store.store import Store
-from tests.crash.history import VARIANTS
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.engines.lsm.stores import open_lsm
 from tests.storage.store.replicas import State, batches_of, open_store, put, read_all, state_of
+from tests.system.crash.history import VARIANTS
 
 KEPT = 12  # the position of the checkpoint
 LAST = 40

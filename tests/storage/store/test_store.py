@@ -32,9 +32,9 @@ from marram.foundation.options import ENGINES, Options
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.store import opening
 from marram.storage.store.store import Store
+from tests.machine import linux_only
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
-from tests.system import linux_only
 
 DIRECTORY = "/data/db"
 

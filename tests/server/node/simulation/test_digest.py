@@ -9,10 +9,10 @@ import pytest
 from marram.foundation.protocol.replies import OK
 from marram.storage.store.replica.unloading import unload
 from tests.depth import SEED, deep
-from tests.differential.elements import GROUPS, Generator
-from tests.differential.test_hash_deadlines import Draw
 from tests.server.node.harness import World
 from tests.server.node.simulation.shard import Shard
+from tests.system.differential.elements import GROUPS, Generator
+from tests.system.differential.test_hash_deadlines import Draw
 
 
 def digest_after(commands: str) -> bytes:

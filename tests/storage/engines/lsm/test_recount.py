@@ -12,10 +12,10 @@ from marram.storage.engines.lsm.read import snapshot as pin
 from marram.storage.engines.lsm.write import flush_steps
 from marram.storage.store.read.counting import Counted, count
 from tests.depth import deep
+from tests.machine import needs_lua
 from tests.server.node.harness import World
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.stores import engine_of, flush, open_lsm
-from tests.system import needs_lua
 
 
 @pytest.fixture(autouse=True)

@@ -28,6 +28,7 @@ from marram.storage.engines.lsm.compaction.merge import Cancelled, MergeResult, 
 from marram.storage.engines.lsm.compaction.worker import MergeRunner, serve
 from marram.storage.engines.lsm.files.table_meta import check_table
 from marram.storage.engines.sstable.ranges import RangeDeletion
+from tests.machine import counts_imports, is_alive, linux_only, state_of
 from tests.polling import until
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.test_merge import (
@@ -41,7 +42,6 @@ from tests.storage.engines.lsm.test_merge import (
     task_of,
     write_table,
 )
-from tests.system import counts_imports, is_alive, linux_only, state_of
 
 WAIT_S = 20.0
 
