@@ -65,8 +65,8 @@ class Checkout:
             (root / name).parent.mkdir(parents=True, exist_ok=True)
             (root / name).write_text(text)
             (root / name).chmod(0o755)
-        (root / "tools").mkdir()
-        for name in ("Makefile", "setup.py", "tools/serve.py"):
+        for name in ("Makefile", "tests/system/targets.mk", "setup.py", "tools/serve.py"):
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / name, root / name)
 
     def make(self, target, **variables):

@@ -38,7 +38,8 @@ def test_the_manual_has_the_results_that_are_kept() -> None:
 
 
 def test_every_step_is_a_script_whose_targets_exist() -> None:
-    targets = set(re.findall(r"(?m)^([\w-]+):", (ROOT / "Makefile").read_text()))
+    rules = (ROOT / "Makefile").read_text() + (ROOT / "tests/system/targets.mk").read_text()
+    targets = set(re.findall(r"(?m)^([\w-]+):", rules))
     for each in STEPS.values():
         subprocess.run(["bash", "-nc", each.script], check=True)
         assert set(re.findall(r" (test-[\w-]+)", each.script)) <= targets
