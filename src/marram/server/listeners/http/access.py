@@ -69,7 +69,7 @@ class Access:
 
     def forget_write(self, request: Request) -> None:
         """Let a browser repeat a write that has changed nothing."""
-        if (write_id := request.header("x-console-write")) in self._write_ids:
+        if (write_id := request.header("x-console-write")) and write_id in self._write_ids:
             self._write_ids.remove(write_id)
 
 
