@@ -40,8 +40,8 @@ def clear(memtable: Memtable) -> None:
     memtable.tallies[0] = Tally(space.map, cleared=True)
 
 
-def behind_of(*maps: dict[bytes, Stored]) -> counts.Behind:
-    """behind() where maps[n] is what memtable n has behind it."""
+def behind_of(*maps: dict[bytes, Stored]) -> counts.GetOlder:
+    """A look-up in which maps[n] is what memtable n has behind it."""
     return lambda number, key: maps[number].get(key)
 
 
