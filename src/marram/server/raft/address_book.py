@@ -38,7 +38,7 @@ class AddressBook:
         # This has the last known host of each node, including this node.
         self._hosts: dict[bytes, str] = {}
 
-    def of(self, member: bytes) -> dict[str, str]:
+    def of(self, member: bytes) -> Mapping[str, str]:
         """A member's addresses, by protocol."""
         host = self._hosts.get(member, "")
         # The peers are ordered by age, so the host of the newest connection wins.

@@ -10,7 +10,7 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 from marram.errors import InvalidArgument
 from marram.server.node.pipeline import Pipeline
@@ -83,7 +83,7 @@ class ByElection:
         return max(self._store.epoch, self.membership.epoch)
 
     @property
-    def primary(self) -> dict[str, str]:
+    def primary(self) -> Mapping[str, str]:
         """Where the leader serves clients, by protocol; empty if that is not known."""
         return self.membership.address_of(self.membership.leader)
 

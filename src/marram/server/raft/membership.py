@@ -30,7 +30,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -310,7 +310,7 @@ class Membership(MemberState):
         met = {peer.node_id for peer in self.mesh.peers} & others
         return f"{len(met) + 1} of {len(others) + 1} nodes are connected"
 
-    def address_of(self, member: bytes) -> dict[str, str]:
+    def address_of(self, member: bytes) -> Mapping[str, str]:
         """Where a member is reached, by protocol."""
         return self.addresses.of(member)
 

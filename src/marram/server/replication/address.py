@@ -9,6 +9,8 @@ Threading: pure functions.
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
+from functools import lru_cache
 
 from marram.foundation.env.host_port import join_address, split_address
 
@@ -16,7 +18,9 @@ WILDCARDS = ("", "0.0.0.0", "::")
 """The hosts that mean every address of a machine. No other machine reaches it by them."""
 
 
-def read_addresses(text: str, host: str = "") -> dict[str, str]:
+# HOT: a follower reads its leader's addresses for each request (benchmarks/parts/followers.py).
+@lru_cache(maxsize=256)
+def read_addresses(text: str, host: str = "") -> Mapping[str, str]:
     """Parse a server's addresses, by protocol. host: replaces a wildcard such as 0.0.0.0.
 
     >>> read_addresses("resp=0.0.0.0:7379 http=b:7380", "a")

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
@@ -399,7 +399,7 @@ class ByOperator:
         return self._store.epoch
 
     @property
-    def primary(self) -> dict[str, str]:
+    def primary(self) -> Mapping[str, str]:
         """Where this replica's primary serves clients, by protocol; empty if that is not known."""
         link = self.replication.upstream_connection
         if link is None or not self.replication.is_replica:

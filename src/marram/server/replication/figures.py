@@ -111,7 +111,7 @@ def stats(replication: Replication) -> dict[str, Any]:
         ],
     }
     if replication.upstream_connection is not None:
-        found["upstream"] = replication.upstream_connection.figures(replication.primary)
+        found["upstream"] = replication.upstream_connection.figures(dict(replication.primary))
     elif replication.bucket_link is not None:
         found["upstream"] = replication.bucket_link.figures()
     return found

@@ -19,7 +19,7 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Protocol
 
 from marram.server.node.reports.problems import Problem
@@ -61,7 +61,7 @@ class LeadershipSource(Protocol):
         """The newest epoch known here."""
 
     @property
-    def primary(self) -> dict[str, str]:
+    def primary(self) -> Mapping[str, str]:
         """Where the primary or leader serves clients, by protocol; empty if that is not known."""
 
     @property

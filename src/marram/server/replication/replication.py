@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from itertools import count
 from typing import TYPE_CHECKING, Final
@@ -233,7 +233,7 @@ class Replication:
         return epochs.last_chosen(known)
 
     @property
-    def primary(self) -> dict[str, str]:
+    def primary(self) -> Mapping[str, str]:
         """Where the primary or leader serves clients, by protocol; empty if that is not known."""
         return self._source.primary
 
