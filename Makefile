@@ -89,7 +89,7 @@ APART := $(patsubst %,--ignore=tests/%,$(OWN_TARGET) $(WITHOUT))
 # The quick tests (tests/quick.py); with ARGS, all that these select. It compiles nothing, and runs the
 # compiled modules only if they are built and current.
 STATE = $(BIN)/python -W ignore -c 'from marram import compiled; print(compiled.state())'
-test: $(VENV)/.has-test ## Run the quick tests, in under five minutes. ARGS: other tests, for pytest.
+test: $(VENV)/.has-test ## Run the quick tests. ARGS: other tests, for pytest.
 	@state=$$($(STATE)) && echo "marram runs $$state" && \
 	{ test $$state = compiled || export MARRAM_PURE=1; } && TEST_DEPTH=$${TEST_DEPTH-0.05} \
 	    $(BIN)/python $(PYTEST) $(SPREAD) -rfEs $(APART) $(or $(ARGS),-m 'not slow')
