@@ -21,6 +21,8 @@ def test_the_mode_is_stored_and_marks_begin_after_the_last_upgrade(tmp_path: Pat
         nodes.serve(name, "--cluster", joins, "--http-port", "0", *options, **release.program)
 
     def write_to_both() -> None:
+        # A node is ready before it is elected, and refuses WAIT until then.
+        until(lambda: reply_of(leader, b"ROLE")[0] == b"master", "the election")
         until(lambda: reply_of(leader, b"WAIT", b"1", b"100") == 1, "the follower")
         reply_of(leader, b"SET", b"k", b"v")
 
