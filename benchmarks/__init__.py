@@ -5,6 +5,6 @@
     kit/          what the parts share: rounds, child processes, stores, servers and reports
     results/      the figure of every round, one JSON file for each part
 
-command_costs/ has the workloads of the part `commands`, and a command that measures chosen ones.
+command_costs/ has the requests of the parts `commands` and `every_command`, and measures them.
 Each of the other files is a script that backs one decision in the code. That page lists them.
 """

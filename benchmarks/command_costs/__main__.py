@@ -6,9 +6,6 @@ Threading: the main thread.
 from __future__ import annotations
 
 import re
-import shlex
-import subprocess
-import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -18,12 +15,9 @@ import click
 
 from benchmarks.command_costs import measuring
 from benchmarks.command_costs.measuring import PEERS, REDIS, ROUNDS, TURN_MS, multiples
-from benchmarks.command_costs.servers import Checkout
+from benchmarks.command_costs.servers import checkouts
 from benchmarks.command_costs.workloads import WORKLOADS, Workload, at_two_sizes
-from benchmarks.kit.report import ROOT
 from benchmarks.kit.rounds import Run
-
-_DESCRIBE = "from marram import compiled; print(compiled.state(), compiled.__file__)"
 
 
 @click.command()
@@ -60,23 +54,9 @@ def main(
     with tempfile.TemporaryDirectory(prefix="marram-bench-") as scratch:
         run = Run(scratch, tiny)
         contenders = measuring.installed(run, PEERS if valkey else [REDIS])
-        contenders["marram"] = _checkout(run, "marram", ROOT / "src")
-        if against is not None:
-            contenders["other"] = _checkout(run, "other", against)
+        contenders |= checkouts(run, against)
         measuring.measure(run, contenders, chosen, rounds, ms)
     _show(run, [name for name in contenders if name != REDIS], chosen)
-
-
-def _checkout(run: Run, name: str, source: Path) -> Checkout:
-    """The marram in a src folder. Raises ClickException unless it is compiled."""
-    python = Path(run.scratch, f"python-{name}")
-    command = shlex.join(["env", f"PYTHONPATH={source}", sys.executable])
-    python.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
-    python.chmod(0o700)
-    found = subprocess.check_output([python, "-c", _DESCRIBE], text=True)
-    if str(source) not in found or not (run.is_tiny or found.startswith("compiled")):
-        raise click.ClickException(f"{source} has no compiled marram: run `make build` there")
-    return Checkout(str(python))
 
 
 def _show(run: Run, names: Sequence[str], workloads: Sequence[Workload]) -> None:

@@ -4,6 +4,9 @@ A row compares marram with the peer that has the best median in that row. The ra
 by round, and turned so that above 1 always means that marram is faster. A figure of 0 stands for a
 turn that was killed for lack of memory.
 
+A row or a part that has no kept figure is left out. A row whose method changes gets a new name, so
+that the figures of the former method are not shown for it.
+
 Threading: functions without state.
 """
 
@@ -19,7 +22,6 @@ from benchmarks.kit.results import Result
 from benchmarks.kit.rounds import Failed, Run
 
 ROOT = Path(__file__).parents[2]
-NOT_MEASURED = "not measured yet"
 
 _BINDINGS = {
     "LMDB": "LMDB (lmdb)",
@@ -51,12 +53,14 @@ class Row(NamedTuple):
     """A row of a table. name: its key in the figures. ours: the contender that is marram.
 
     is_time: less is better, as for a time or a size.
+    note: a paragraph on its method, which stands below the table if the row has figures.
     """
 
     name: str
     title: str
     ours: str = "marram"
     is_time: bool = False
+    note: str = ""
 
 
 class Table(NamedTuple):
@@ -102,19 +106,24 @@ def documents(
     """The text that each document should have. Raises Failed if a result is of a tiny run."""
     if tiny := [name for name, result in results.items() if result.is_tiny]:
         raise Failed(f"a tiny run is no evidence, and is not published: {', '.join(tiny)}")
-    page = "\n\n".join([_TOP, *(section(part, results.get(part.name)) for part in parts)])
+    sections = [section(part, results[part.name]) for part in parts if part.name in results]
+    page = "\n\n".join([_TOP, *filter(None, sections)])
     table, readme = headline_table(headlines, results), ROOT / "README.md"
     text, found = _HEADLINES.subn(lambda at: f"{at[1]}\n{table}\n\n{at[2]}", readme.read_text())
     assert found == 1, "README.md has lost the marks around its table of figures"
     return {ROOT / "docs" / "results.md": page + "\n", readme: text}
 
 
-def section(part: Part, result: Result | None) -> str:
-    """A part's heading, text and tables, and where its figures come from."""
+def section(part: Part, result: Result) -> str:
+    """A part's heading, text and tables, and where its figures come from; "" without figures."""
     top, command = f"## {part.title}\n\n{part.text}", f"`python -m benchmarks {part.name}`"
-    if result is None:
-        return f"{top}\n\nThis is {NOT_MEASURED}; {command} measures it."
-    tables = [_table(table, result) for table in part.tables]
+    tables = []
+    for table in part.tables:
+        if rows := [row for row in table.rows if row.ours in result.figures.get(row.name, ())]:
+            tables.append(_table(table._replace(rows=rows), result))
+            tables += dict.fromkeys(row.note for row in rows if row.note)
+    if not tables:
+        return ""
     peers = "".join(f"; {name} {version}" for name, version in result.versions.items())
     source = (
         f"{command} at commit {result.commit}, marram {result.marram}, on {result.date}: "
@@ -128,7 +137,6 @@ def headline_table(headlines: Sequence[Headline], results: Mapping[str, Result])
     lines = []
     for title, part, name in headlines:
         if (result := results.get(part.name)) is None or name not in result.figures:
-            lines.append([title, NOT_MEASURED, NOT_MEASURED])
             continue
         table, row = next((t, row) for t in part.tables for row in t.rows if row.name == name)
         figures = result.figures[name]
@@ -139,8 +147,6 @@ def headline_table(headlines: Sequence[Headline], results: Mapping[str, Result])
 
 
 def _table(table: Table, result: Result) -> str:
-    if any(row.name not in result.figures for row in table.rows):  # the result is older
-        return f"The table of {table.unit} is {NOT_MEASURED}."
     peers = [
         peer for peer in table.peers if any(peer in result.figures[r.name] for r in table.rows)
     ]
@@ -164,10 +170,7 @@ def _table(table: Table, result: Result) -> str:
         best = _best(row, peers, figures)
         cells = [_amount(figures[peer]) if peer in figures else "" for peer in peers]
         cells[peers.index(best)] = f"**{_amount(figures[best])}**"
-        ours = [
-            _amount(figures[name]) if name in figures else NOT_MEASURED
-            for name in (row.ours, *variants)
-        ]
+        ours = [_amount(figures[name]) if name in figures else "" for name in (row.ours, *variants)]
         lines.append([row.title, *ours, *cells, _ratio(row, best, figures)])
         if has_also:
             lines[-1].append(_ratio(row, table.also, figures))

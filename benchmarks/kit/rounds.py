@@ -1,7 +1,8 @@
 """Lets the contenders take turns, and collects their figures.
 
 A machine's speed drifts, so each round runs every contender once, and ratios are taken within a
-round (report.py). The order rotates, so that no contender always follows the same one.
+round (report.py). The order rotates, so that no contender always follows the same one. Where
+turns can be short, a round has many of them, so that all contenders meet the same drift.
 
 Threading: the main thread.
 """
@@ -16,9 +17,10 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import cycle, islice
+from itertools import chain, cycle, islice
 from math import ceil
 from pathlib import Path
+from statistics import fmean
 from typing import TypeAlias, TypeVar
 
 T = TypeVar("T")
@@ -27,6 +29,7 @@ Figures: TypeAlias = dict[str, float]
 """What one contender measured in one turn, by the name of the row."""
 
 _CALLS_BETWEEN_CLOCKS = 20
+_PROGRESS_S = 1
 
 
 class Failed(Exception):
@@ -47,6 +50,7 @@ class Run:
     is_tiny: bool
     figures: dict[str, dict[str, list[float]]] = field(default_factory=dict)
     versions: dict[str, str] = field(default_factory=dict)
+    _shown_at: float = field(default=0.0, init=False)
 
     def size(self, full: int, tiny: int) -> int:
         """How many keys or requests to use."""
@@ -61,17 +65,43 @@ class Run:
         return tempfile.TemporaryDirectory(dir=self.scratch)
 
     def alternate(
-        self, contenders: Sequence[str], turn: Callable[[str], Figures], rounds: int = 5
+        self,
+        contenders: Sequence[str],
+        turn: Callable[[str], Figures],
+        rounds: int = 5,
+        turns: int = 1,
     ) -> None:
-        """Call turn(contender) for each contender in each round, and keep what it returns."""
+        """Call turn(contender) for each contender in each round, and keep what it returns.
+
+        turns: how often the contenders alternate within a round. The round's figure is the mean.
+        """
+        orders = rotations(contenders)
         for number in range(self.size(rounds, 1)):
-            for name in islice(cycle(contenders), number, number + len(contenders)):
-                found = turn(name)
-                for row, figure in found.items():
-                    kept = self.figures.setdefault(row, {}).setdefault(name, [])
-                    kept.append(float(f"{figure:.5g}"))
-                shown = ", ".join(f"{row} {figure:,.0f}" for row, figure in found.items())
-                print(f"round {number + 1}, {name}: {shown}", file=sys.stderr, flush=True)
+            found: dict[tuple[str, str], list[float]] = {}
+            for name in chain.from_iterable(islice(orders, self.size(turns, 1))):
+                figures = turn(name)
+                for row, figure in figures.items():
+                    found.setdefault((row, name), []).append(figure)
+                shown = ", ".join(f"{row} {figure:,.0f}" for row, figure in figures.items())
+                self.show_progress(f"round {number + 1}, {name}: {shown}")
+            for (row, name), of_turns in found.items():
+                self.keep(row, name, fmean(of_turns))
+
+    def keep(self, row: str, contender: str, figure: float) -> None:
+        """Add the figure of one round."""
+        self.figures.setdefault(row, {}).setdefault(contender, []).append(float(f"{figure:.5g}"))
+
+    def show_progress(self, text: str) -> None:
+        """Print a line on stderr, unless one has just been printed."""
+        if time.monotonic() - self._shown_at >= _PROGRESS_S:
+            self._shown_at = time.monotonic()
+            print(text, file=sys.stderr, flush=True)
+
+
+def rotations(contenders: Sequence[T]) -> Iterator[list[T]]:
+    """The contenders again and again, each time beginning with the next one."""
+    for first in cycle(range(len(contenders))):
+        yield [*contenders[first:], *contenders[:first]]
 
 
 def figures_of_program(module: str, arguments: Sequence[str], packages: Path) -> Figures:
