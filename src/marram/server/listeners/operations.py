@@ -6,15 +6,13 @@ Threading: frozen values, pure functions.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 OPS_MAX: Final = 100_000
 """The most checks and changes in one batch."""
 
 
-@dataclass(frozen=True, slots=True)
-class Put:
+class Put(NamedTuple):
     """Store `value`. ttl_ms: its time to live; None for no expiry."""
 
     key: bytes
@@ -22,15 +20,13 @@ class Put:
     ttl_ms: int | None
 
 
-@dataclass(frozen=True, slots=True)
-class Delete:
+class Delete(NamedTuple):
     """Delete the key."""
 
     key: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Check:
+class Check(NamedTuple):
     """The key must have `value`. If that is None, it must exist or not, as `exists` says."""
 
     key: bytes
@@ -72,23 +68,18 @@ class Rows(NamedTuple):
 
 def commitif(ops: Sequence[Operation]) -> list[bytes]:
     """Return the COMMITIF command for a batch: all checks first, then the writes in their order."""
-    checks: list[list[bytes]] = []
-    writes: list[list[bytes]] = []
+    checks: list[bytes] = []
+    writes: list[bytes] = []
+    count = 0
     for op in ops:
-        if isinstance(op, Check):
-            if op.value is not None:
-                checks.append([op.key, b"IFEQ", op.value])
-            else:
-                checks.append([op.key, b"IFXX" if op.exists else b"IFNX"])
-        elif isinstance(op, Put):
-            expiry = b"0" if op.ttl_ms is None else b"+%d" % op.ttl_ms
-            writes.append([b"PUT", op.key, op.value, expiry])
+        if isinstance(op, Put):
+            writes += b"PUT", op.key, op.value, b"0" if op.ttl_ms is None else b"+%d" % op.ttl_ms
+        elif isinstance(op, Delete):
+            writes += b"DEL", op.key
         else:
-            writes.append([b"DEL", op.key])
-    flat = [b"COMMITIF", b"%d" % len(checks)]
-    for args in checks:
-        flat += args
-    flat.append(b"%d" % len(writes))
-    for args in writes:
-        flat += args
-    return flat
+            count += 1
+            if op.value is not None:
+                checks += op.key, b"IFEQ", op.value
+            else:
+                checks += op.key, b"IFXX" if op.exists else b"IFNX"
+    return [b"COMMITIF", b"%d" % count, *checks, b"%d" % (len(ops) - count), *writes]
