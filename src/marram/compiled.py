@@ -109,6 +109,7 @@ MODULES: Final = (
     "marram.foundation.native.fork_flag",
     "marram.foundation.native.freeing",
     "marram.foundation.native.gate",
+    "marram.foundation.native.grpc_messages",
     "marram.foundation.native.guard",
     "marram.foundation.native.json_text",
     "marram.foundation.native.key_hashes",

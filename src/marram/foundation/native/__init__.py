@@ -13,6 +13,7 @@ holds both to the same contract.
     key_hashes.py a set of key hashes, which records the keys that were written
     requests.py   parsing many RESP commands at once
     bulks.py      encoding many RESP bulk strings at once
+    grpc_messages.py  encoding many protobuf messages at once
     digits.py     formatting integers and stream ids
     json_text.py  reading and writing many small JSON texts
     rdb_items.py  writing the members of a collection in RDB encoding

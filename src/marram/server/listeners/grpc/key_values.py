@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Iterator
 from typing import Any, Final
 
 from marram.commands.call import MAX_ANSWER_BYTES
@@ -31,6 +30,7 @@ from marram.foundation.coding.event import Event
 from marram.foundation.coding.prefix import prefix_range
 from marram.foundation.coding.slots import slot_of_range
 from marram.foundation.knobs import knob
+from marram.foundation.native.grpc_messages import Field, encode_messages
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.grpc import marram_pb2 as messages
 from marram.server.config import ServerConfig
@@ -40,7 +40,7 @@ from marram.server.listeners.ack_headers import read_ack_headers, read_position
 from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.feed import items_for, read_changes, size_of
 from marram.server.listeners.grpc.rpc import Access, Method, Rpc
-from marram.server.listeners.grpc.wire import has_more_fields
+from marram.server.listeners.grpc.wire import HEAD, has_more_fields
 from marram.server.listeners.operations import Span
 from marram.server.listeners.refused import Refused, bad_request
 
@@ -54,6 +54,9 @@ _SHORT_BATCH: Final = 8
 # object. Fields that this release does not know count too, so a few more are allowed.
 _COUNTED_BYTES: Final = 1 << 20
 _FIELDS_MAX: Final = operations.OPS_MAX + 100
+# A stream queues about this many bytes of messages at once.
+_PIECE_BYTES: Final = knob("listeners.grpc.piece_bytes", 32 << 10)
+_KINDS: Final = {name.lower(): number for name, number in messages.Event.Kind.items()}
 
 
 class KeyValues:
@@ -136,17 +139,12 @@ class KeyValues:
             left, count = request.limit or sys.maxsize, _CHUNK
             while left and (stop is None or start < stop):
                 span = Span(start, stop, min(left, count), request.reverse)
-                cursor, rows = await self._read_entries(rpc, call, snapshot, span)
+                cursor, rows, size_bytes = await self._read_entries(rpc, call, snapshot, span)
                 # Wait for a turn again, because one heartbeat may have ended the waits of many
                 # scans at once.
                 await self._calls.wait_for_turn()
-                sent, size_bytes = len(rows) // 3, _size_of(rows)
-                for at in range(0, len(rows), 3):
-                    rpc.send(
-                        messages.Entry(key=rows[at], value=rows[at + 1], deadline_ms=rows[at + 2])
-                    )
-                    await rpc.drain()
-                rows.clear()
+                sent = len(rows) // 3
+                await _send_all(rpc, rows, 3)
                 rpc.keep(0)
                 if cursor is None:
                     break
@@ -160,7 +158,7 @@ class KeyValues:
         if len(request.checks) + len(request.changes) > _SHORT_BATCH:
             await self._calls.wait_for_turn()
         with await self._open(rpc, writes=True) as call:
-            ops = list(self._operations(request))
+            ops = self._operations(request)
             reply: Reply = 1
             if ops:
                 (reply,) = await call.execute(operations.commitif(ops), key=ops[0].key)
@@ -183,7 +181,9 @@ class KeyValues:
                 if not rpc.has_head:
                     begin = request.after if changes.events else changes.position
                     rpc.send_metadata({"x-marram-position": begin})
-                await _send_events(rpc, changes.events)
+                fields = _fields_of(changes.events)
+                changes.events.clear()
+                await _send_all(rpc, fields, 9)
                 # Let other clients run. A feed that is behind never blocks, and drain() waits only
                 # if many keys match.
                 await asyncio.sleep(0)
@@ -204,26 +204,24 @@ class KeyValues:
             raise bad_request(str(error)) from None
         return operations.Put(self._key(request.key), value, request.ttl_ms or None)
 
-    def _operations(self, request: messages.BatchRequest) -> Iterator[operations.Operation]:
+    def _operations(self, request: messages.BatchRequest) -> list[operations.Operation]:
+        ops: list[operations.Operation] = []
         for check in request.checks:
             kind = check.WhichOneof("expected")
             if kind is None:
                 raise bad_request(
                     "a check must give an expected value, or say whether the key exists"
                 )
-            is_value = kind == "value"
-            yield operations.Check(
-                self._key(check.key), check.value if is_value else None, check.exists
-            )
+            value = check.value if kind == "value" else None
+            ops.append(operations.Check(self._key(check.key), value, check.exists))
         for change in request.changes:
-            kind = change.WhichOneof("change")
-            if kind is None:
+            if change.HasField("put"):
+                ops.append(self._put(change.put))
+            elif change.HasField("delete"):
+                ops.append(operations.Delete(self._key(change.delete.key)))
+            else:
                 raise bad_request("a change must be a put or a delete")
-            yield (
-                self._put(change.put)
-                if kind == "put"
-                else operations.Delete(self._key(change.delete.key))
-            )
+        return ops
 
     # -- sessions and replies ----------------------------------------------------------------------
 
@@ -252,8 +250,11 @@ class KeyValues:
 
     async def _read_entries(
         self, rpc: Rpc, call: Call, snapshot: bytes | None, span: Span
-    ) -> tuple[bytes | None, list[Any]]:
-        """Run SNAPSHOT SCAN, and return as much of its committed reply as there is room for."""
+    ) -> tuple[bytes | None, list[Any], int]:
+        """Run SNAPSHOT SCAN, and keep as much of its committed reply as there is room for.
+
+        Returns the cursor, the fields of the entries, and their size in bytes.
+        """
         while True:
             await self._calls.wait_for_turn()
             if snapshot is None:
@@ -273,7 +274,7 @@ class KeyValues:
                 cursor, size_bytes = span.cursor_after(rows[-3]), _size_of(rows)
             if rpc.keep(size_bytes):
                 await self._calls.wait_committed(call, reply)
-                return cursor, rows
+                return cursor, rows, size_bytes
             rows.clear()
             await rpc.wait_for_room(size_bytes)
 
@@ -310,29 +311,37 @@ def _size_of(rows: list[Any]) -> int:
     return size_of(rows[::3], rows[1::3])
 
 
-async def _send_events(rpc: Rpc, events: list[Event]) -> None:
-    """Send events as fast as the client reads them, and free them: the next ones may take long."""
-    for event in events:
-        rpc.send(_event(event))
+async def _send_all(rpc: Rpc, fields: list[Field], width: int) -> None:
+    """Send messages as fast as the client reads them, and free them: the next ones may take long.
+
+    fields: `width` for each message, in the order of their numbers in marram.proto.
+    HOT: benchmarks/parts/protocols.py.
+    """
+    if fields and not rpc.has_head:
+        rpc.send_head(HEAD)
+    at = 0
+    while at < len(fields):
+        data, at = encode_messages(fields, width, at, _PIECE_BYTES)
+        rpc.send_data(data)
+        del data
         await rpc.drain()
-    events.clear()
+    fields.clear()
 
 
-def _event(event: Event) -> messages.Event:
-    kind, key, value, number, position, type_ = event
-    message = messages.Event(
-        position=position,
-        kind=messages.Event.Kind.Value(kind.upper()),
-        key=key,
-        deadline_ms=event.deadline_ms,
-        expired=event.is_expired,
-    )
-    if kind == "delete_range":
-        message.stop = value or b""
-    else:
-        message.value = value or b""
-    if kind == "patch":
-        message.offset = number
-    elif kind in ("put", "edit", "delete_range"):
-        message.type = type_
-    return message
+def _fields_of(events: list[Event]) -> list[Field]:
+    """Return the nine fields of each event's message."""
+    fields: list[Field] = []
+    for kind, key, value, number, position, type_ in events:
+        is_range = kind == "delete_range"
+        fields += (
+            position,
+            _KINDS[kind],
+            key,
+            None if is_range else value,
+            number if kind in ("put", "expire") else 0,  # deadline_ms
+            number if kind == "patch" else 0,  # offset
+            value if is_range else None,  # stop
+            kind == "delete" and number == 1,  # expired
+            type_ if kind in ("put", "edit", "delete_range") else None,
+        )
+    return fields
