@@ -286,6 +286,59 @@ def test_an_error_in_a_large_body_is_reported_where_it_is() -> None:
         assert refusal(put, body.encode()) == (400, f"the body is not JSON: {expected.value}")
 
 
+@pytest.mark.parametrize("broken", ["1 2", "1,", "tru", '{"a": 1,}', '"\\x"', "-"])
+def test_an_error_among_many_members_is_reported_where_it_is(broken: str) -> None:
+    body = '{"ops": [' + '{"op": "delete"},\n' * 2000 + broken + ", 1]}"
+    with pytest.raises(json.JSONDecodeError) as expected:
+        json.loads(body)
+    said = refusal(read_batch, body.encode(), LIMITS)
+    assert said == (400, f"the body is not JSON: {expected.value}")
+
+
+@pytest.mark.parametrize("member", [b"[]", b"[1]", b"{}", b"1"])
+def test_a_long_array_is_read_in_runs_of_members(member: bytes) -> None:
+    for depth in 1, 2:
+        body = document(b"[" * depth + b",".join([member] * 20_000) + b"]" * depth)
+        slices = len(list(body.parse(OPS_MAX)))
+        assert slices > 20_000 // 300
+        assert depth == 1 or slices < 20_000 // 50
+
+
+def test_the_limit_on_containers_holds_within_a_run_of_members() -> None:
+    body = b'{"a": [%b]}' % b",".join([b"[1]", b"2"] * 5000)
+    assert len(finish(document(body).parse(5000))["a"]) == 10_000
+    with pytest.raises(json_slices.TooMany):
+        finish(document(body).parse(4999))
+
+
+def test_the_first_error_of_an_operation_is_reported_although_its_strings_are_long() -> None:
+    long, roomy = "x" * 4 * PIECE, Limits(1 << 20, 1 << 20)
+
+    def read(**op: Any) -> Any:
+        return read_batch(json.dumps({"ops": [{"op": "put", **op}]}).encode(), roomy)
+
+    assert read(key=long, value=long) == [Put(long.encode(), base64.b64decode(long), None)]
+    for op, message in (
+        ({"key": "", "value": long + "!"}, "the key is empty"),
+        ({"key": long + "\ud800", "value": 1}, "'key' has an unpaired surrogate"),
+        ({"key_base64": "!" + long, "value": ""}, "'key_base64' is not base64"),
+        ({"key": "k", "value": long + "!", "encoding": "hex"}, "'encoding' must be"),
+        ({"key": "k", "value": long + "!"}, "'value' is not base64"),
+    ):
+        assert refusal(lambda op=op: read(**op))[1].startswith(f"ops[0]: {message}")
+
+
+@pytest.mark.parametrize("count", [0, 1, 64, 65, 200])
+def test_items_have_the_text_that_json_writes(count: int) -> None:
+    values = ['"ä\n', "", "\U0001f33e" * 2000]
+    items = [
+        {"key": f'"ü{at}', "value": values[at % 70 % 3], "encoding": "utf-8"} for at in range(count)
+    ]
+    rows = [(item["key"].encode(), item["value"].encode()) for item in items]
+    text = finish(bodies.items_of(rows, "utf-8"))
+    assert b"".join(json_pieces.bytes_of(text.pieces)) == json.dumps(items).encode()
+
+
 def test_a_large_value_is_decoded_in_pieces_and_as_strictly() -> None:
     value, roomy = random.Random(SEED).randbytes(10 * PIECE), Limits(8, 1 << 20)
     body = b'{"value": "%b"}' % base64.b64encode(value)

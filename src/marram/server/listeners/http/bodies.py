@@ -18,14 +18,22 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from io import BytesIO
+from json.encoder import encode_basestring_ascii
 from typing import Any, Final
 
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import check_key, check_seconds, check_value
-from marram.server.listeners.http.json_pieces import as_base64, as_text
+from marram.server.listeners.http.json_pieces import (
+    JsonText,
+    Piece,
+    base64_piece,
+    joined,
+    runs_of,
+    text_piece,
+)
 from marram.server.listeners.http.json_slices import PIECE, Document, LongText, Sliced, TooMany
 from marram.server.listeners.operations import OPS_MAX, Check, Delete, Operation, Put
 from marram.server.listeners.refused import Refused, bad_request
@@ -36,6 +44,15 @@ ENCODINGS: Final = ("base64", "utf-8")
 _NOT_BASE64: Final = "is not base64 (padded, with + and /, on one line)"
 # The most arguments of the form {"base64": ...} that one command may have.
 _ARGUMENTS_MAX: Final = 1 << 20
+# One slice converts this many operations or arguments, each of which may be as long as a PIECE.
+_SLICE_ITEMS: Final = 16
+# The members that each kind of operation may have.
+_MEMBERS: Final = {
+    "put": ("op", "key", "key_base64", "value", "encoding", "ttl"),
+    "delete": ("op", "key", "key_base64"),
+    "check": ("op", "key", "key_base64", "value", "encoding", "exists"),
+}
+_MEMBER_SETS: Final = {kind: frozenset(names) for kind, names in _MEMBERS.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +67,9 @@ class Limits:
 def read_put(body: Document, key: bytes, limits: Limits) -> Sliced[Put]:
     """Parse the body of PUT /v1/kv/{key}. Raises Refused."""
     fields = yield from _parse(body, ("value", "encoding", "ttl"))
-    return (yield from _put(fields, key, limits, ""))
+    if body.has_long_text:
+        yield from _convert_long_texts(fields)
+    return _put(fields, key, limits)
 
 
 def read_batch(body: Document, limits: Limits) -> Sliced[list[Operation]]:
@@ -67,9 +86,13 @@ def read_batch(body: Document, limits: Limits) -> Sliced[list[Operation]]:
         )
     operations = []
     for at, op in enumerate(ops):
-        operations.append((yield from _operation(op, limits, f"ops[{at}]")))
+        if body.has_long_text and isinstance(op, dict):
+            yield from _convert_long_texts(op)
+        operations.append(_operation(op, limits, at))
         ops[at] = None
-        yield
+        if not at % _SLICE_ITEMS:
+            yield
+    ops.clear()
     return operations
 
 
@@ -135,34 +158,58 @@ def read_nothing(body: Document) -> Sliced[None]:
 def decode_base64(text: str, what: str) -> bytes:
     """Decode strict base64: the standard alphabet, padded, nothing else. Raises Refused."""
     try:
-        return base64.b64decode(text.encode("ascii"), validate=True)
-    except (binascii.Error, UnicodeEncodeError):
+        return binascii.a2b_base64(text, strict_mode=True)
+    except ValueError:
         raise bad_request(f"{what} {_NOT_BASE64}") from None
 
 
 # -- keys and values in responses ------------------------------------------------------------------
 
 
-def key_members(key: bytes, name: str = "key") -> dict[str, str]:
-    """Return {name: key} if the key is UTF-8, else {name_base64: key in base64}."""
+def key_member(key: bytes, name: str = "key") -> bytes:
+    """Return the member `name` as JSON if the key is UTF-8, else the member `name`_base64."""
     try:
-        return {name: key.decode("utf-8")}
+        return f'"{name}": {encode_basestring_ascii(key.decode())}'.encode()
     except UnicodeDecodeError:
-        return {f"{name}_base64": base64.b64encode(key).decode()}
+        return b'"%b_base64": "%b"' % (name.encode(), base64.b64encode(key))
 
 
-def value_members(value: bytes, encoding: str, *, strict: bool = True) -> Sliced[dict[str, Any]]:
-    """Return the members "value" and "encoding", for pieces_of().
+def value_pieces(value: bytes, encoding: str, *, strict: bool = True) -> Sliced[tuple[Piece, ...]]:
+    """Return the members "value" and "encoding" as JSON, each after a comma.
 
     If utf-8 is asked for and the value is not UTF-8: raise Refused if `strict`, else use base64.
     """
     if encoding == "utf-8":
         try:
-            return {"value": (yield from as_text(value)), "encoding": encoding}
+            return b', "value": "', (yield from text_piece(value)), b'", "encoding": "utf-8"'
         except UnicodeDecodeError:
             if strict:
                 raise bad_request("a value is not UTF-8; ask for encoding=base64") from None
-    return {"value": as_base64(value), "encoding": "base64"}
+    return b', "value": "', base64_piece(value), b'", "encoding": "base64"'
+
+
+def item_of(key: bytes, value: bytes, encoding: str) -> Sliced[JsonText]:
+    """Return a key and its value as a JSON object. Raises Refused."""
+    members = yield from value_pieces(value, encoding)
+    return JsonText(joined([b"{", key_member(key), *members, b"}"]))
+
+
+def items_of(rows: Iterable[tuple[bytes, ...]], encoding: str) -> Sliced[JsonText]:
+    """Return keys and their values as an array of JSON objects. Raises Refused.
+
+    HOT: benchmarks/parts/protocols.py.
+    """
+    pieces: list[Piece] = [b"["]
+    opening = b"{"
+    for run in runs_of(rows):
+        text: list[Piece] = []
+        for key, value in run:
+            text += opening, key_member(key)
+            text += yield from value_pieces(value, encoding)
+            opening = b"}, {"
+        pieces += joined(text)
+        yield
+    return JsonText([*pieces, b"]" if opening == b"{" else b"}]"])
 
 
 # -- private ---------------------------------------------------------------------------------------
@@ -211,81 +258,106 @@ def _only(fields: dict[str, object], known: tuple[str, ...], what: str) -> None:
             raise bad_request(f"unknown member '{which}' in {what}{allowed}")
 
 
-def _operation(value: object, limits: Limits, where: str) -> Sliced[Operation]:
-    fields = _object(value, where)
+def _operation(fields: object, limits: Limits, at: int) -> Operation:
+    """Convert ops[at]. HOT: benchmarks/parts/protocols.py; only an error formats the index."""
+    if not isinstance(fields, dict):
+        raise bad_request(f"ops[{at}] must be a JSON object")
     kind = fields.get("op")
     # Test against a tuple and not a set, because `kind` may be an unhashable JSON value.
     if kind not in ("put", "delete", "check"):
-        raise bad_request(f"{where}: 'op' must be put, delete or check")
-    members = {"put": ("value", "encoding", "ttl"), "check": ("value", "encoding", "exists")}
-    _only(fields, ("op", "key", "key_base64", *members.get(kind, ())), where)
-    where += ": "
-    key = yield from _key(fields, limits, where)
-    if kind == "put":
-        return (yield from _put(fields, key, limits, where))
-    if kind == "delete":
-        return Delete(key)
-    return (yield from _check(fields, key, limits, where))
+        raise bad_request(f"ops[{at}]: 'op' must be put, delete or check")
+    if not _MEMBER_SETS[kind].issuperset(fields):
+        _only(fields, _MEMBERS[kind], f"ops[{at}]")
+    try:
+        key = _key(fields, limits)
+        if kind == "put":
+            return _put(fields, key, limits)
+        return Delete(key) if kind == "delete" else _check(fields, key, limits)
+    except Refused as error:
+        raise Refused(error.status, error.code, f"ops[{at}]: {error.message}") from None
 
 
-def _key(fields: dict[str, object], limits: Limits, where: str) -> Sliced[bytes]:
+def _key(fields: dict[str, object], limits: Limits) -> bytes:
     if ("key" in fields) == ("key_base64" in fields):
-        raise bad_request(f"{where}give 'key' or 'key_base64'")
+        raise bad_request("give 'key' or 'key_base64'")
     if "key" in fields:
-        key = yield from _in_pieces(_utf8, _text(fields["key"], f"{where}'key'"), f"{where}'key'")
+        key = _converted(_utf8, fields["key"], "'key'")
     else:
-        name = f"{where}'key_base64'"
-        key = yield from _in_pieces(decode_base64, _text(fields["key_base64"], name), name)
+        key = _converted(decode_base64, fields["key_base64"], "'key_base64'")
     try:
         return check_key(key, limits.max_key_bytes)
     except InvalidArgument as error:
-        raise bad_request(f"{where}{error}") from None
+        raise bad_request(str(error)) from None
 
 
-def _put(fields: dict[str, object], key: bytes, limits: Limits, where: str) -> Sliced[Put]:
+def _put(fields: dict[str, object], key: bytes, limits: Limits) -> Put:
     if "value" not in fields:
-        raise bad_request(f"{where}'value' is missing")
-    value = yield from _value(fields, limits, where)
+        raise bad_request("'value' is missing")
+    value = _value(fields, limits)
     ttl = fields.get("ttl")
     if ttl is None:
         return Put(key, value, None)
     if not isinstance(ttl, int | float):
-        raise bad_request(f"{where}'ttl' must be a number of seconds, not {type(ttl).__name__}")
+        raise bad_request(f"'ttl' must be a number of seconds, not {type(ttl).__name__}")
     try:
         return Put(key, value, check_seconds(ttl, "'ttl'"))
     except InvalidArgument as error:
-        raise bad_request(f"{where}{error}") from None
+        raise bad_request(str(error)) from None
 
 
-def _check(fields: dict[str, object], key: bytes, limits: Limits, where: str) -> Sliced[Check]:
+def _check(fields: dict[str, object], key: bytes, limits: Limits) -> Check:
     if ("value" in fields) == ("exists" in fields):
-        raise bad_request(f"{where}give 'value', or 'exists' as true or false")
+        raise bad_request("give 'value', or 'exists' as true or false")
     if "exists" in fields:
         exists = fields["exists"]
         if not isinstance(exists, bool) or "encoding" in fields:
-            raise bad_request(f"{where}'exists' must be true or false, and stand alone")
+            raise bad_request("'exists' must be true or false, and stand alone")
         return Check(key, None, exists)
     if fields["value"] is None:
         return Check(key, None, False)
-    return Check(key, (yield from _value(fields, limits, where)), True)
+    return Check(key, _value(fields, limits), True)
 
 
-def _value(fields: dict[str, object], limits: Limits, where: str) -> Sliced[bytes]:
-    text = _text(fields["value"], f"{where}'value'")
-    encoding = fields.get("encoding", "base64")
-    if encoding == "utf-8":
-        value = yield from _in_pieces(_utf8, text, f"{where}'value'")
-    elif encoding == "base64":
+def _value(fields: dict[str, object], limits: Limits) -> bytes:
+    given, encoding = fields["value"], fields.get("encoding", "base64")
+    if not isinstance(given, (str, bytes, Refused)):
+        raise bad_request("'value' must be a string")
+    if encoding == "base64":
         try:
-            value = yield from _in_pieces(decode_base64, text, f"{where}'value'")
+            value = _converted(decode_base64, given, "'value'")
         except Refused as error:
             raise bad_request(f'{error}; for text, add "encoding": "utf-8"') from None
+    elif encoding == "utf-8":
+        value = _converted(_utf8, given, "'value'")
     else:
-        raise bad_request(f"{where}'encoding' must be base64 or utf-8")
+        raise bad_request("'encoding' must be base64 or utf-8")
     try:
         return check_value(value, limits.max_value_bytes)
     except InvalidArgument as error:
-        raise Refused(413, "value_too_large", f"{where}{error}") from None
+        raise Refused(413, "value_too_large", str(error)) from None
+
+
+def _convert_long_texts(fields: dict[str, object]) -> Sliced[None]:
+    """Replace a long key or value by its bytes, so that validating the object needs no slices.
+
+    An invalid one is replaced by its Refused, because another error of the object may come first.
+    """
+    of_value = _utf8 if fields.get("encoding") == "utf-8" else decode_base64
+    for name, convert in ("key", _utf8), ("key_base64", decode_base64), ("value", of_value):
+        if isinstance(text := fields.get(name), LongText):
+            try:
+                fields[name] = yield from _in_pieces(convert, text, f"'{name}'")
+            except Refused as error:
+                fields[name] = bad_request(error.message)
+
+
+def _converted(convert: Callable[[str, str], bytes], given: object, what: str) -> bytes:
+    """Return convert(given, what), or what _convert_long_texts() has found. Raises Refused."""
+    if isinstance(given, str):
+        return convert(given, what)
+    if isinstance(given, bytes):
+        return given
+    raise bad_request(given.message if isinstance(given, Refused) else f"{what} must be a string")
 
 
 def _command(given: object, what: str) -> Sliced[list[bytes]]:
@@ -295,7 +367,9 @@ def _command(given: object, what: str) -> Sliced[list[bytes]]:
     args = []
     for at, arg in enumerate(given):
         where = f"{what}: argument {at}"
-        if isinstance(arg, str | LongText):
+        if isinstance(arg, str):
+            args.append(_utf8(arg, where))
+        elif isinstance(arg, LongText):
             args.append((yield from _in_pieces(_utf8, arg, where)))
         elif isinstance(arg, int) and not isinstance(arg, bool):
             args.append(b"%d" % arg)
@@ -305,7 +379,9 @@ def _command(given: object, what: str) -> Sliced[list[bytes]]:
         else:
             raise bad_request(f'{where} must be a string, an integer or {{"base64": "..."}}')
         given[at] = None
-        yield
+        if not at % _SLICE_ITEMS:
+            yield
+    given.clear()
     return args
 
 

@@ -13,12 +13,17 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
+from binascii import b2a_base64
 from codecs import getincrementaldecoder
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final
+from itertools import islice
+from json.encoder import encode_basestring_ascii
+from typing import Any, Final, TypeVar
 
 from marram.foundation.knobs import knob
 from marram.server.listeners.http.json_slices import Sliced
+
+T = TypeVar("T")
 
 # A multiple of 3, so that base64 pads only the last piece.
 _PIECE_BYTES: Final = knob("http.json_pieces.piece_bytes", 3 << 16)
@@ -114,22 +119,56 @@ def as_text(data: bytes) -> Sliced[str | LongString]:
 
 def as_base64(data: bytes) -> str | LongString:
     """Encode as base64."""
+    piece = base64_piece(data)
+    return piece.decode() if isinstance(piece, bytes) else piece
+
+
+def text_piece(data: bytes) -> Sliced[Piece]:
+    """Return UTF-8 as a JSON string, without the quotes. Raises UnicodeDecodeError."""
+    text = yield from as_text(data)
+    return _escaped(text) if isinstance(text, str) else text
+
+
+def base64_piece(data: bytes) -> Piece:
+    """Return base64 as a JSON string, without the quotes."""
     if len(data) <= _SHORT_BYTES:
-        return b64encode(data).decode()
+        return b2a_base64(data, newline=False)
     return LongString(_base64_pieces, data, (len(data) + 2) // 3 * 4)
 
 
-def as_array(members: Iterable[Sliced[Any]]) -> Sliced[list[Any] | JsonText]:
-    """Return an array with the result of each of `members`."""
+def as_array(
+    items: Iterable[T], convert: Callable[[T], Sliced[Any]]
+) -> Sliced[list[Any] | JsonText]:
+    """Return an array of the converted items. `convert` must turn ASCII bytes into their text."""
     pieces: list[Piece] = [b"["]
-    run: list[Any] = []
-    for member in members:
-        if len(run) == _RUN_MEMBERS:
-            pieces += *_pieces_within(run), b", "
-            run.clear()
+    members: list[Any] = []
+    for run in runs_of(items):
+        if members:
+            pieces += *_pieces_within(members), b", "
+            members = []
             yield
-        run.append((yield from member))
-    return run if len(pieces) == 1 else JsonText([*pieces, *_pieces_within(run), b"]"])
+        for item in run:
+            # HOT: most items are short strings, which need no generator.
+            if type(item) is bytes and len(item) <= _SHORT_BYTES and item.isascii():
+                members.append(item.decode())
+            else:
+                members.append((yield from convert(item)))
+    return members if len(pieces) == 1 else JsonText([*pieces, *_pieces_within(members), b"]"])
+
+
+def runs_of(items: Iterable[T]) -> Iterator[list[T]]:
+    """Yield the items in lists, each of which is encoded in one slice."""
+    rest = iter(items)
+    while run := list(islice(rest, _RUN_MEMBERS)):
+        yield run
+
+
+def joined(pieces: list[Piece]) -> list[Piece]:
+    """Return the same text in one piece, unless it has a LongString."""
+    try:
+        return [b"".join(pieces)]  # type: ignore[arg-type]
+    except TypeError:
+        return pieces
 
 
 def bytes_of(pieces: list[Piece]) -> Iterator[bytes]:
@@ -195,4 +234,4 @@ def _base64_pieces(data: bytes) -> Iterator[bytes]:
 
 
 def _escaped(text: str) -> bytes:
-    return json.dumps(text)[1:-1].encode()
+    return encode_basestring_ascii(text)[1:-1].encode()

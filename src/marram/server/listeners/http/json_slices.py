@@ -2,7 +2,8 @@
 
 json.loads() is one C call that holds the GIL, so a thread would stop the event loop just as long.
 Here the C scanner sees one window of PIECE characters at a time. A value that fits in a window is
-scanned at once. A larger array or object is read member by member, and a larger string in pieces.
+scanned at once. A larger object is read member by member, a larger array a few members at a time,
+and a larger string in pieces.
 
 Copying or freeing 64 MB takes long too. So the body stays in the chunks in which it came, which are
 decoded when the parser gets there; a long string stays in pieces; the result is freed in slices.
@@ -21,6 +22,7 @@ import json
 import re
 from collections import deque
 from collections.abc import Callable, Generator
+from contextlib import suppress
 from encodings import utf_8
 from json import JSONDecodeError
 from typing import Any, Final, TypeVar
@@ -41,8 +43,11 @@ _TURN_NS: Final = 1_000_000
 _UNCOLLECTED_BYTES: Final = knob("http.json_slices.uncollected_bytes", 256 * 1024)
 # The nesting limit for values larger than a window, because each level rescans the window.
 _DEPTH_MAX: Final = 32
+# One slice reads up to this many members of an array.
+_RUN_MEMBERS: Final = knob("http.json_slices.run_members", 256)
 _ESCAPE_MAX: Final = len(r"\u0000")
 _BLANKS: Final = re.compile(r"[ \t\n\r]*")
+_COMMA: Final = re.compile(r"[ \t\n\r]*,[ \t\n\r]*")
 _TWICE: Final = "an object has a member twice"
 
 
@@ -86,6 +91,7 @@ class Document:
         """chunks: the text. Each chunk is removed from the deque when it is decoded."""
         self._chunks = chunks
         self.size_bytes: int = sum(map(len, self._chunks))
+        self.has_long_text: bool = False  # parse() has made a LongText
         self._decode = utf_8.IncrementalDecoder().decode
         # This is the decoded text. _fill() drops the part that has been parsed.
         self._text = ""
@@ -96,7 +102,7 @@ class Document:
         self._max_members = 0
         # What _free() must free: the result, or the arrays and objects that are still being parsed.
         self._owned: list[Any] = []
-        # This set has the id() of each container that is larger than a window.
+        # This set has the id() of each container that may be larger than a window.
         self._large: set[int] = set()
 
     async def read(self, convert: Callable[[Document], Sliced[T]]) -> T:
@@ -151,7 +157,7 @@ class Document:
             top = stack[-1]
             if type(top) is LongText:
                 stack[-1] = top.pieces
-            elif top and id(top) in self._large:
+            elif top and type(top) in (list, dict) and id(top) in self._large:
                 stack.append(top.pop() if type(top) is list else top.popitem()[1])
             else:
                 stack.pop()
@@ -178,10 +184,13 @@ class Document:
     def _value(self, depth: int) -> Sliced[Any]:
         """Read the next value."""
         first = yield from self._peek()
-        found = self._scan()
-        if not found and self._window_at < self._at:
-            self._window, self._window_at = self._text[self._at : self._at + PIECE], self._at
+        # Most of a large body is in an array of its outermost object, so neither is scanned.
+        found: tuple[Any, ...] = ()
+        if depth > 1 or first not in ("[", "{"):
             found = self._scan()
+            if not found and self._window_at < self._at:
+                self._window, self._window_at = self._text[self._at : self._at + PIECE], self._at
+                found = self._scan()
         yield
         if found:
             return found[0]
@@ -231,6 +240,26 @@ class Document:
         self._at = self._window_at + end
         return (value,)
 
+    def _scan_members(self, most: int) -> list[Any]:
+        """Read up to `most` further members of an array, with their commas, from the window.
+
+        It stops before a member that has an error or ends near the edge, as _scan() would.
+        HOT: benchmarks/parts/protocols.py.
+        """
+        window, at, found = self._window, self._at - self._window_at, []
+        edge = len(window) - len("e+")
+        with suppress(JSONDecodeError, StopIteration):
+            for _ in range(most):
+                if (comma := _COMMA.match(window, at)) is None:
+                    break
+                value, end = _scan_once(window, comma.end())
+                if end >= edge:
+                    break
+                found.append(value)
+                at = end
+        self._at = self._window_at + at
+        return found
+
     def _take(self, expected: str, message: str) -> Sliced[str]:
         """Read one of the expected characters."""
         char = yield from self._peek()
@@ -251,6 +280,10 @@ class Document:
             containers += type(items[-1]) in (list, dict)
             if containers > self._max_members:
                 raise TooMany
+            run = self._scan_members(min(_RUN_MEMBERS, self._max_members - containers))
+            items += run
+            types = list(map(type, run))
+            containers += types.count(list) + types.count(dict)
             is_over = (yield from self._take(",]", "Expecting ',' delimiter")) == "]"
 
     def _object(self, members: dict[str, Any], depth: int) -> Sliced[None]:
@@ -282,6 +315,7 @@ class Document:
                 last = last[PIECE:]
             yield
         self._owned.pop().append(last)
+        self.has_long_text |= len(pieces) > 1
         return LongText(pieces) if len(pieces) > 1 else last
 
     def _string_piece(self) -> tuple[str, bool]:
@@ -317,3 +351,5 @@ def _no_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 _DECODER: Final = json.JSONDecoder(parse_constant=_no_constant, object_pairs_hook=_no_duplicates)
+# This is raw_decode() without its wrapper. It raises StopIteration where no value begins.
+_scan_once: Final[Callable[[str, int], tuple[Any, int]]] = _DECODER.scan_once  # type: ignore[attr-defined]

@@ -9,7 +9,7 @@ Threading: the event loop's thread.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from starlette.responses import Response
 
@@ -18,13 +18,13 @@ from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.bodies import (
     ENCODINGS,
-    key_members,
+    item_of,
+    items_of,
     read_batch,
     read_put,
-    value_members,
 )
-from marram.server.listeners.http.json_pieces import JsonText, as_array
-from marram.server.listeners.http.json_slices import Sliced, in_turns
+from marram.server.listeners.http.json_pieces import JsonText
+from marram.server.listeners.http.json_slices import in_turns
 from marram.server.listeners.http.query import (
     DEFAULT_LIMIT,
     ENCODING_PARAMETER,
@@ -86,12 +86,7 @@ async def _get_key(api: Api, request: Request) -> Response:
     value, _ = await api.run(request, b"GET", key, key=key)
     if value is None:
         raise Refused(404, "not_found", "the key is not in the store")
-    return JsonResponse(await in_turns(_item(key, value, encoding)))
-
-
-def _item(key: bytes, value: bytes, encoding: str) -> Sliced[dict[str, Any]]:
-    """Return a key and its value as a JSON object. Raises Refused."""
-    return {**key_members(key), **(yield from value_members(value, encoding))}
+    return JsonResponse(await in_turns(item_of(key, value, encoding)))
 
 
 @routes.add(
@@ -194,7 +189,7 @@ async def _get_range(api: Api, request: Request) -> Response:
             found = await call.at_leaders(call.forwarding().read_page(page.slot, span))
     await api.calls.wait_committed(call, None)
     rows, last = found
-    items = await in_turns(as_array(_item(key, value, page.encoding) for key, value in rows))
+    items = await in_turns(items_of(rows, page.encoding))
     return JsonResponse({"items": items, "cursor": last and page.after(last).cursor()})
 
 

@@ -180,4 +180,4 @@ def _items_of(reply: Bulks) -> Iterator[Reply]:
 def _all_of(
     replies: Iterable[Reply], explain: Callable[[ErrorReply], Refused]
 ) -> Sliced[list[Any] | JsonText]:
-    return as_array(json_of(reply, explain) for reply in replies)
+    return as_array(replies, lambda reply: json_of(reply, explain))

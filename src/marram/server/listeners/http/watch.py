@@ -20,16 +20,15 @@ import asyncio
 import json
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
-from typing import Any, Final
+from typing import Final
 
 from starlette.responses import Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
-from marram.foundation.coding.event import Event
 from marram.server.listeners.feed import Changes, read_changes
 from marram.server.listeners.http.api import Api, Request
-from marram.server.listeners.http.bodies import key_members, value_members
-from marram.server.listeners.http.json_pieces import Piece, pieces_of
+from marram.server.listeners.http.bodies import key_member, value_pieces
+from marram.server.listeners.http.json_pieces import Piece, joined, runs_of
 from marram.server.listeners.http.json_slices import Sliced, in_turns
 from marram.server.listeners.http.listener import IS_FEED
 from marram.server.listeners.http.query import ENCODING_PARAMETER, WatchQuery, read_watch_query
@@ -135,35 +134,39 @@ def _text_of(changes: Changes, encoding: str, after: str) -> Sliced[list[Piece]]
     """Format changes as server-sent events.
 
     after: the position before these changes; "" if there is none, as during a copy.
+    HOT: benchmarks/parts/protocols.py.
     """
     pieces: list[Piece] = []
-    for event in changes.events:
-        id_line = f"id: {event.position or _NO_POSITION}\n" if event.position or after else ""
-        after = event.position
-        members = yield from _members(event, encoding)
-        pieces += f"{id_line}data: ".encode(), *pieces_of(members), b"\n\n"
+    for run in runs_of(changes.events):
+        text: list[Piece] = []
+        for kind, key, value, number, position, type_ in run:
+            id_line = f"id: {position or _NO_POSITION}\n" if position or after else ""
+            after = position
+            text.append(f'{id_line}data: {{"kind": "{kind}", '.encode())
+            if kind == "delete_range":
+                text += key_member(key, "start"), b", ", key_member(value or b"", "end")
+            else:
+                text.append(key_member(key))
+                if value is not None:
+                    text += yield from value_pieces(value, encoding, strict=False)
+            text.append(_end_of(kind, number, type_).encode())
+        pieces += joined(text)
         yield
     if changes.position and (not changes.events or changes.events[-1].position != changes.position):
         pieces.append(f"id: {changes.position}\n\n".encode())
     return pieces or [b":\n\n"]
 
 
-def _members(event: Event, encoding: str) -> Sliced[dict[str, Any]]:
-    """Return an event as a JSON object."""
-    kind, key, value, number, _, type_ = event
-    members: dict[str, Any] = {"kind": kind}
-    if kind == "delete_range":
-        members |= key_members(key, "start") | key_members(value or b"", "end")
-        return members | ({"slots": type_} if type_ else {})
-    members |= key_members(key)
-    if value is not None:
-        members |= yield from value_members(value, encoding, strict=False)
-    if kind in ("put", "edit"):
-        members["type"] = type_
-    if kind in ("put", "expire"):
-        members["deadline_ms"] = number
-    elif kind == "patch":
-        members["offset"] = number
-    elif kind == "delete":
-        members["expired"] = number == 1
-    return members
+def _end_of(kind: str, number: int, type_: str) -> str:
+    """Return an event's text after its key and value. No type or list of slots needs an escape."""
+    if kind == "put":
+        return f', "type": "{type_}", "deadline_ms": {number}}}\n\n'
+    if kind == "delete":
+        return ', "expired": true}\n\n' if number == 1 else ', "expired": false}\n\n'
+    if kind == "edit":
+        return f', "type": "{type_}"}}\n\n'
+    if kind == "expire":
+        return f', "deadline_ms": {number}}}\n\n'
+    if kind == "patch":
+        return f', "offset": {number}}}\n\n'
+    return f', "slots": "{type_}"}}\n\n' if kind == "delete_range" and type_ else "}\n\n"
