@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, MutableMapping, Sequence
+from itertools import repeat
 from typing import Any, Final, NamedTuple
 
 from marram.errors import LogGone
@@ -73,6 +74,11 @@ _PLACE: Final = re.compile(
 )
 _NAME: Final = re.compile(r"[0-9a-f]*")
 _MARK: Final = re.compile(r"~[-0-9a-f]+")
+
+# This has the fields of an Event, except its position.
+_Unplaced = tuple[str, bytes, bytes | None, int, str]
+# This makes an Event from a tuple, in half the time of the class's own constructor.
+_new_tuple: Final = tuple.__new__
 
 NAME_DIGITS: Final = 12
 """A position names a shard by this many hex digits of its id."""
@@ -167,12 +173,15 @@ def to_fields(events: Iterable[Event]) -> list[Any]:
 
 def from_fields(fields: Sequence[Any]) -> list[Event]:
     """The inverse of to_fields(). Raises ValueError if the fields are not events."""
-    events = []
-    for at, kind, key, value, number, type_ in zip(*[iter(fields)] * 6, strict=True):
-        if not all(type(text) is bytes for text in (at, kind, key, type_)):
-            raise ValueError("an event's position, kind, key and type must be strings")
-        events.append(Event(kind.decode(), key, value, int(number), at.decode(), type_.decode()))
-    return events
+    # HOT: each column is converted without a loop in Python.
+    positions, kinds, keys, values, numbers, types = (fields[at::6] for at in range(6))
+    if len(fields) % 6:
+        raise ValueError("an event must have six fields")
+    if not {*map(type, [*positions, *kinds, *keys, *types])} <= {bytes}:
+        raise ValueError("an event's position, kind, key and type must be strings")
+    kinds_, positions_, types_ = (map(bytes.decode, each) for each in (kinds, positions, types))
+    rows = zip(kinds_, keys, values, map(int, numbers), positions_, types_, strict=True)
+    return list(map(_new_tuple, repeat(Event), rows))
 
 
 class FeedPosition(NamedTuple):
@@ -293,11 +302,12 @@ def events_of(
     keyspace, prefix, slots, moves, marks, _ = scope
     epoch, sequence, seen, _ = place
     # A batch that migrates keys between shards changes no data, so it has no events.
-    if changes and changes[0][1:3] == (OWN_KEYSPACE, MOVED_KEY):
+    if changes and changes[0][1] == OWN_KEYSPACE and changes[0][2] == MOVED_KEY:
         return
+    batch, suffix = f"{epoch}-{sequence}", place.suffix if marks else ""
     # Each event is held back in `before`, because its position depends on whether another event of
     # the batch follows.
-    before: Event | None = None
+    before: _Unplaced | None = None
     behind = 0  # the number of changes up to and including `before`
     # The slots of the range deletions are looked up only when the first one occurs.
     within: bytes | None = None
@@ -318,27 +328,27 @@ def events_of(
             within = _within(changes) if within is None else within
             if within == b"" or (value is not None and value <= key):
                 continue  # the shard has no slots, or the range is outside the prefix
-            event = Event("delete_range", key, value, 0, "", within.removeprefix(_ALL).decode())
+            event = "delete_range", key, value, 0, within.removeprefix(_ALL).decode()
         elif not key.startswith(prefix) or (slots is not None and not slots[slot_of(key)]):
             continue
-        else:
-            if kind in (DELETE, EXPIRE):
-                value = None
-            if kind == DELETE:
-                number = flag
-            elif kind in (PUT, EXPIRE):
-                number = by_other_clock(number, -ahead_ms)
-            type_ = TYPE_NAMES[flag] if kind in (PUT, EDIT) else "string"
-            if kind in (PUT, EDIT):
+        elif kind in (PUT, EDIT):
+            # HOT: usually the clocks agree.
+            if ahead_ms:
                 value = by_clock(flag, value or b"", -ahead_ms)
-            event = Event(KINDS[kind], key, value, number, "", type_)
+            if number and kind == PUT:
+                number = by_other_clock(number, -ahead_ms)
+            event = KINDS[kind], key, value or b"", number, TYPE_NAMES[flag]
+        elif kind == EXPIRE:
+            event = "expire", key, None, by_other_clock(number, -ahead_ms), "string"
+        elif kind == DELETE:
+            event = "delete", key, None, flag, "string"
+        else:
+            event = KINDS[kind], key, value, number, "string"
         if before is not None:
-            yield before._replace(
-                position=f"{epoch}-{sequence}.{behind}{place.suffix if marks else ''}"
-            )
+            yield _placed(before, f"{batch}.{behind}{suffix}")
         before, behind = event, at + 1
     if before is not None:
-        yield before._replace(position=f"{epoch}-{sequence}{place.suffix if marks else ''}")
+        yield _placed(before, batch + suffix)
 
 
 def is_move(change: Change) -> bool:
@@ -349,9 +359,14 @@ def is_move(change: Change) -> bool:
 _MOVES: Final = (GIVEN_KEY, TAKEN_KEY)
 
 
-def _move_of(key: bytes, value: bytes) -> Event:
+def _placed(event: _Unplaced, position: str) -> Event:
+    kind, key, value, number, type_ = event
+    return _new_tuple(Event, (kind, key, value, number, position, type_))
+
+
+def _move_of(key: bytes, value: bytes) -> _Unplaced:
     group, *position = value.split(b" ")[:2]
-    return Event(key.decode(), group, position[0] if position else None, 0, "", "")
+    return key.decode(), group, position[0] if position else None, 0, ""
 
 
 def _within(changes: Sequence[Change]) -> bytes:

@@ -13,7 +13,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Final, Generic, NamedTuple, TypeVar
+from itertools import islice
+from typing import Final, Generic, TypeVar
 
 from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Change, decode
@@ -29,12 +30,8 @@ _OVERHEAD: Final = 200  # bytes of memory that a batch needs in addition to its 
 T = TypeVar("T")
 
 
-class _RecentBatch(NamedTuple):
-    epoch: int
-    sequence: int
-    mark: str  # the history mark after the batch
-    size_bytes: int
-    changes: list[Change]
+_RecentBatch = tuple[FeedPosition, int, list[Change]]
+"""The position after a batch, with its mark; the batch's size in bytes; and its changes."""
 
 
 class RecentChanges:
@@ -85,10 +82,13 @@ class RecentChanges:
             for frame in frames:
                 for mark, at, end in batches_in(frame, read_mark(self.end.mark).chain):
                     changes, size_bytes = decode(frame.payload, at, end), end - at + _OVERHEAD
-                    self._add(
-                        _RecentBatch(mark.epoch, mark.sequence, str(mark), size_bytes, changes)
-                    )
+                    self.end = FeedPosition(mark.epoch, mark.sequence, 0, str(mark))
+                    self._recent.append((self.end, size_bytes, changes))
+                    self._size_bytes += size_bytes
                     found += changes
+                while self._size_bytes > RECENT_BYTES:
+                    self._start, size_bytes, _ = self._recent.popleft()
+                    self._size_bytes -= size_bytes
         return found
 
     def covers(self, position: FeedPosition) -> bool:
@@ -101,10 +101,10 @@ class RecentChanges:
         # own Feed checks that.
         return position.epoch == own.epoch and position.mark in ("", own.mark)
 
-    def batch_at(self, position: FeedPosition) -> FeedPosition | _RecentBatch:
-        """Return the epoch and the mark of the batch at a position in the buffer."""
+    def batch_at(self, position: FeedPosition) -> FeedPosition:
+        """Return the end of the batch at a position in the buffer, with its epoch and mark."""
         at = position.sequence - self._start.sequence
-        return self._start if at == 0 else self._recent[at - 1]
+        return self._start if at == 0 else self._recent[at - 1][0]
 
     def since(self, position: FeedPosition, scope: Scope, limit: int) -> list[Event]:
         """Return up to `limit` events after `position`, for which covers() must be True.
@@ -124,23 +124,13 @@ class RecentChanges:
         events: list[Event] = []
         first = position.sequence - self._start.sequence - (1 if position.part else 0)
         for at in range(first, len(self._recent)):
-            epoch, sequence, mark, _, changes = self._recent[at]
-            seen = position.part if sequence == position.sequence else 0
-            place = FeedPosition(epoch, sequence, seen, mark)
-            for event in events_of(changes, scope, place, ahead_ms):
-                events.append(event)
-                if len(events) == limit:
-                    return events
+            place, _, changes = self._recent[at]
+            if place.sequence == position.sequence:
+                place = place._replace(part=position.part)
+            events += islice(events_of(changes, scope, place, ahead_ms), limit - len(events))
+            if len(events) == limit:
+                break
         return events
-
-    def _add(self, recent: _RecentBatch) -> None:
-        self._recent.append(recent)
-        self._size_bytes += recent.size_bytes
-        self.end = FeedPosition(recent.epoch, recent.sequence, 0, recent.mark)
-        while self._size_bytes > RECENT_BYTES:
-            oldest = self._recent.popleft()
-            self._size_bytes -= oldest.size_bytes
-            self._start = FeedPosition(oldest.epoch, oldest.sequence, 0, oldest.mark)
 
 
 class ByPrefix(Generic[T]):
@@ -174,13 +164,19 @@ class ByPrefix(Generic[T]):
     def concerned(self, changes: Sequence[Change]) -> list[T]:
         """Return the consumers that these changes may concern."""
         found: dict[T, None] = {}
+        # The search ends once every prefix has had a change.
+        met: set[tuple[int, bytes]] = set()
         for change in changes:
-            kind, keyspace, key, *_ = change
+            if len(met) == len(self._waiting):
+                break
+            kind, keyspace, key = change[:3]
             if kind in (DELETE_RANGE, SWAP) or is_move(change):
-                return [consumer for waiting in self._waiting.values() for consumer in waiting]
+                return list(self)
             for size in self._lengths:
-                if size <= len(key):
-                    found.update(self._waiting.get((keyspace, key[:size]), {}))
+                prefix = keyspace, key[:size]
+                if prefix in self._waiting and prefix not in met:
+                    met.add(prefix)
+                    found.update(self._waiting[prefix])
         return list(found)
 
     def __iter__(self) -> Iterator[T]:
