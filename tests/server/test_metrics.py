@@ -7,11 +7,15 @@ import re
 import shutil
 import subprocess
 import urllib.request
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from prometheus_client import generate_latest
+from prometheus_client.core import HistogramMetricFamily
 
 from marram.server.config import OPTIONS
+from marram.server.metrics import _duration_lines
 from tests.repo.test_documents import ROOT, check_page
 from tests.server.serving import serving
 
@@ -108,3 +112,15 @@ def test_options_in_the_files_to_deploy_exist() -> None:
             named |= set(re.findall(r"--[a-z][a-z-]+", line))
     assert {"MARRAM_CLUSTER", "--announce", "MARRAM_PASSWORD"} <= named
     assert named - {"MARRAM_REQUIRE_COMPILED"} <= known
+
+
+def test_the_durations_of_commands_have_the_text_that_prometheus_client_writes() -> None:
+    entry = SimpleNamespace(name="config|get", timed_calls=4, usec=1500, histogram_us=[0] * 32)
+    for bucket in 0, 1, 24, 25:
+        entry.histogram_us[bucket] = 1
+    bounds = [repr(4**n / 1e6) for n in range(13)]
+    family = HistogramMetricFamily("marram_command_duration_seconds", "", labels=["command"])
+    buckets = zip([*bounds, "+Inf"], [1, *[2] * 11, 3, 4], strict=True)
+    family.add_metric([entry.name], list(buckets), 0.0015)
+    _, _, expected = generate_latest(SimpleNamespace(collect=lambda: [family])).split(b"\n", 2)
+    assert _duration_lines([entry, SimpleNamespace(timed_calls=0)]) == expected

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final
 
 from prometheus_client import CollectorRegistry, generate_latest
@@ -44,8 +45,20 @@ if TYPE_CHECKING:
     from marram.server.listeners.forward import Forwarder
     from marram.server.raft.by_election import ByElection
 
+_DURATIONS: Final = "marram_command_duration_seconds"
 # The last bucket ends at 2^24 us, which is 17 s.
 _LONGEST: Final = 25
+# These are the samples of one command's durations. Bucket bounds grow by a factor of 4.
+_DURATION_LINES: Final = "".join(
+    [
+        *(
+            f'{_DURATIONS}_bucket{{command="NAME",le="{bound}"}} %d.0\n'
+            for bound in (*((1 << n) / 1e6 for n in range(0, _LONGEST, 2)), "+Inf")
+        ),
+        f'{_DURATIONS}_count{{command="NAME"}} %d.0\n',
+        f'{_DURATIONS}_sum{{command="NAME"}} %r\n',
+    ]
+)
 
 
 class Metrics:
@@ -75,7 +88,7 @@ class Metrics:
 
     def text(self) -> bytes:
         """Return all metrics in Prometheus's text format."""
-        return generate_latest(self._registry)
+        return generate_latest(self._registry) + _duration_lines(self._node.commands.statistics())
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics. The registry of prometheus-client calls this."""
@@ -89,6 +102,12 @@ class Metrics:
         yield from self._about_commands()
         yield from self._about_clients()
         yield from self._about_process()
+        # This must be the last one, because text() appends its samples.
+        yield HistogramMetricFamily(
+            _DURATIONS,
+            "Time to run a command, without the wait for the disk. "
+            "Fast ones are sampled every 0.1 s.",
+        )
 
     # -- private -----------------------------------------------------------------------------------
 
@@ -302,7 +321,7 @@ class Metrics:
             if entry.calls or entry.failed or entry.rejected:
                 calls.add_metric([entry.name], entry.calls)
                 failed.add_metric([entry.name], entry.failed + entry.rejected)
-        yield from (calls, failed, _duration_histogram(self._node.commands.statistics()))
+        yield from (calls, failed)
         hits, misses = self._node.commands.lookups()
         yield _counter("keyspace_hits", "Lookups that found their key.", hits)
         yield _counter("keyspace_misses", "Lookups that did not find their key.", misses)
@@ -483,22 +502,19 @@ def _about_compactions(figures: dict[str, Any] | None) -> Iterator[Metric]:
         yield _counter(f"lsm_compaction_{name}", help, figures[name])
 
 
-def _duration_histogram(entries: Iterable[CommandEntry]) -> HistogramMetricFamily:
-    """Return the durations of the timed calls, by command. Bucket bounds grow by a factor of 4."""
-    family = HistogramMetricFamily(
-        "marram_command_duration_seconds",
-        "Time to run a command, without the wait for the disk. Fast ones are sampled every 0.1 s.",
-        labels=["command"],
-    )
+def _duration_lines(entries: Iterable[CommandEntry]) -> bytes:
+    """Return the samples of the timed calls' durations, by command.
+
+    HOT: there can be 4,000 lines, for which prometheus-client would hold the event loop for 30 ms.
+    """
+    lines = []
     for entry in entries:
-        # counts[n] is the number of calls in the bucket just below 2^n us.
-        counts = entry.histogram_us
         if entry.timed_calls:
-            bounds = range(0, _LONGEST, 2)
-            buckets = [(repr((1 << n) / 1e6), float(sum(counts[: n + 1]))) for n in bounds]
-            buckets.append(("+Inf", float(sum(counts))))
-            family.add_metric([entry.name], buckets, entry.usec / 1e6)
-    return family
+            # totals[n] is the number of calls below 2^n us.
+            totals = list(accumulate(entry.histogram_us))
+            values = *totals[:_LONGEST:2], totals[-1], totals[-1], entry.usec / 1e6
+            lines.append((_DURATION_LINES % values).replace("NAME", entry.name))
+    return "".join(lines).encode()
 
 
 def _sync_histogram(times: Figures) -> HistogramMetricFamily:
