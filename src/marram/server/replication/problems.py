@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
+from marram.errors import OutOfMemory
 from marram.server.node.features.access_notes import of_access
 from marram.server.node.reports.problems import CatchingUp, Note, Problem
 from marram.server.replication.replication import Replication
@@ -100,6 +101,11 @@ def of_replica(
     link = replication.upstream_connection
     if link is None:
         return
+    # The periodic check of the store tries a small write, which may fit where a batch does not.
+    if link.no_room and replication.problems.of_store() is None:
+        reason = "out_of_memory" if isinstance(link.no_room, OutOfMemory) else "disk_full"
+        text = f"{name} has no room for its upstream's writes: {link.no_room}"
+        yield Problem(reason, text, "Make room: it then catches up without a restart", node_id)
     if not link.is_streaming:
         why = link.follower.trouble or "it is still connecting, or taking a full copy"
         text = f"{name} does not follow {link.name}: {why}"
