@@ -36,6 +36,7 @@ jobs:
           echo "$RUNNER_TEMP/bin" >>"$GITHUB_PATH"
       # The test hosts need root. As root, .ci/run also installs the programs that the runner lacks.
       - run: sudo --preserve-env=CI,WINDOWS_PYTHON,LD_LIBRARY_PATH env "PATH=$PATH" bash .ci/run
+      - run: sudo --preserve-env=CI,WINDOWS_PYTHON,LD_LIBRARY_PATH env "PATH=$PATH" make test-windows
 
   # This runner has neither Chromium nor conda, and Wine cannot run Windows' Python on it.
   arm:

@@ -3,7 +3,7 @@
 SUITES := test-adapters test-benchmarks test-bucket test-console test-deploy test-grpc-clients \
 	test-guarantees test-hosts test-interpreted test-macos test-network test-oldest test-programs \
 	test-sanitized test-soak test-upgrade test-wear test-windows stress coverage
-.PHONY: $(SUITES) debian-programs windows tools pictures
+.PHONY: $(SUITES) debian-programs tools pictures
 
 SEEDS ?= ci
 stress: install ### Run the whole product in combinations that seeds draw. SEEDS: such as 7, 1-1000 or ci.
@@ -176,10 +176,8 @@ test-macos: $(VENV)/.has-test ### Test the library on a simulated macOS, or on a
 WINE   := $(BIN)/python tools/wine.py
 TRAVEL := tests/system/windows/travel.py build/travel
 
-windows: $(VENV)/.has-test
-	$(if $(PREPARED),,$(WINE) install)
-
-test-windows: windows ### Test the library on Windows' Python, under Wine.
+test-windows: $(VENV)/.has-test ### Test the library on Windows' Python, under Wine.
+	$(WINE) install
 	rm -rf build/travel
 	$(BIN)/python $(TRAVEL) 0
 	$(WINE) python $(TRAVEL) 1
@@ -187,13 +185,13 @@ test-windows: windows ### Test the library on Windows' Python, under Wine.
 	TEST_DEPTH=$${TEST_DEPTH-0.1} $(WINE) python $(PYTEST) $(SPREAD) --timeout 600 -p no:cacheprovider \
 	    $(or $(ARGS),@tests/system/windows/selection.txt)
 
-# All that the suites install, with one run of pip for .venv. Valkey has commands that Debian's Redis
+# All that the suites of .ci/run install, with one run of pip for .venv. Valkey has commands that Debian's Redis
 # lacks; the tests can do without it.
 tools: $(VENV)/.has-dev,test-hosts,page-tests,peers
 	@touch $(addprefix $(VENV)/.has-,test dev test-hosts page-tests peers)
 	@$(MAKE) --no-print-directory $(BIN)/valkey-server >/dev/null 2>&1 || true
-	@$(MAKE) --no-print-directory $(VENV)/gcc/bin/gcc $(VENV)/seaweedfs/bin/weed $(ADAPTERS)/.made windows \
-	    $(VENV)/oldest/.made $(VENV)/clients/.made
+	@$(MAKE) --no-print-directory $(VENV)/gcc/bin/gcc $(ADAPTERS)/.made $(VENV)/oldest/.made \
+	    $(VENV)/clients/.made
 
 pictures: $(VENV)/.has-page-tests ### Take the pictures of the web console in docs/pictures, with Chromium.
 	$(BIN)/python -m tests.system.console.pictures

@@ -211,6 +211,22 @@ STAGES: Final[tuple[tuple[Step, ...], ...]] = (
     (Step("wear", "Months of use in fast motion", "make test-wear"),),
     (
         Step(
+            "bucket",
+            "Backups in SeaweedFS, with kills",
+            "make test-bucket KILLS=40",
+            needs=("micromamba",),
+        ),
+    ),
+    (
+        Step(
+            "windows",
+            "The library on Windows' Python, under Wine",
+            "make test-windows",
+            needs=("root", "micromamba"),
+        ),
+    ),
+    (
+        Step(
             "upgrade",
             "The last release is replaced under load, and put back",
             "make test-upgrade",
