@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
+from binascii import a2b_base64
+from itertools import product
 from random import Random
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -13,6 +16,7 @@ from marram.compiled import state
 from marram.foundation.native.json_text import (
     dumped_strings,
     dumps,
+    from_base64,
     loads,
     loads_many,
     member_columns,
@@ -156,3 +160,17 @@ def test_lines_are_read_as_the_parser_of_dumps_reads_them_or_left_to_it():
     for lines in (damaged(whole, random) for _ in range(deep(5000))):
         if (found := dumped_strings(lines, 16)) is not None:
             assert found == [parse_line(line, 1) for line in lines.split(b"\n")], lines
+
+
+def test_base64_is_decoded_and_refused_as_by_binascii() -> None:
+    texts = [b64encode(Random(size).randbytes(size)).decode() for size in range(300)]
+    texts += (f"{a}{''.join(b)}" for a in ("", "AAAA", "AA==") for b in product("z/=-", repeat=4))
+    texts += (f"AAA{chr(code)}AAAA" for code in (*range(300), 0xD800))
+    for text in [*texts, "A", "AA=", "AAAA=", "AAAAA", "AAä"]:
+        try:
+            expected = a2b_base64(text, strict_mode=True)
+        except ValueError:
+            with pytest.raises(ValueError):  # noqa: PT011
+                from_base64(text)
+        else:
+            assert from_base64(text) == expected, text

@@ -1,4 +1,4 @@
-"""Reading and writing JSON as bytes: for typed values, their scans, and dumps.
+"""Reading and writing JSON as bytes: for typed values, their scans, dumps, and HTTP's bodies.
 
 The json module has the last word on what is valid. Compiled, these functions handle the usual texts
 themselves, without a str for the whole text, and leave all others to json.
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 import re
-from binascii import b2a_base64
+from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from json.encoder import encode_basestring
@@ -67,6 +67,15 @@ def member_columns(texts: list[bytes], names: list[bytes]) -> list[list[Any]] | 
     names: one or more identifiers.
     """
     return None
+
+
+def from_base64(text: str) -> bytes:
+    """Return a2b_base64(text, strict_mode=True). Raises ValueError.
+
+    The compiled version decodes the usual form itself, four characters at a time, which is several
+    times as fast.
+    """
+    return a2b_base64(text, strict_mode=True)
 
 
 def dumped_lines(

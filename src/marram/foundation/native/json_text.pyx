@@ -9,7 +9,7 @@ from binascii import a2b_base64, b2a_base64
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_Resize
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from cpython.unicode cimport PyUnicode_DecodeUTF8
+from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_DecodeUTF8
 from libc.math cimport isfinite
 from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport memchr, memcpy, strncmp
@@ -51,6 +51,12 @@ for _byte in (*range(0x20), 0x7F, 0xC2):
 for _byte, _letter in zip(b'"\\\b\f\n\r\t', b'"\\bfnrt'):
     _LETTER_OF[_byte], _BYTE_OF[_letter] = _letter, _byte
 _BYTE_OF[c"/"] = c"/"
+
+# For each character of base64, its six bits; -1 for any other byte.
+cdef int _BITS_OF[256]
+_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
+for _byte in range(256):
+    _BITS_OF[_byte] = _ALPHABET.find(_byte)
 
 cdef const char* _HEX = b"0123456789abcdef"
 
@@ -105,6 +111,31 @@ def member_columns(list texts not None, list names not None):
     except ValueError:
         return None
     return columns
+
+
+def from_base64(str text not None):
+    cdef Py_ssize_t size, padding, place
+    cdef chars at = <chars>PyUnicode_AsUTF8AndSize(text, &size)
+    cdef unsigned char* to
+    cdef unsigned int bits, all_bits = 0
+    if size and size % 4 == 0:
+        padding = 0 if at[size - 1] != c"=" else 1 if at[size - 2] != c"=" else 2
+        made = PyBytes_FromStringAndSize(NULL, size // 4 * 3 - padding)
+        to = <unsigned char*>PyBytes_AS_STRING(made)
+        for place in range(size // 4 - (padding > 0)):
+            bits = _bits(at[0]) << 18 | _bits(at[1]) << 12 | _bits(at[2]) << 6 | _bits(at[3])
+            to[0], to[1], to[2] = bits >> 16, bits >> 8, bits
+            all_bits, at, to = all_bits | bits, at + 4, to + 3
+        if padding:
+            bits = _bits(at[0]) << 18 | _bits(at[1]) << 12
+            bits |= _bits(at[2]) << 6 if padding == 1 else 0
+            for place in range(3 - padding):
+                to[place] = bits >> (16 - 8 * place)
+            all_bits |= bits
+        # The -1 of an invalid character has set the highest bits.
+        if not all_bits >> 24:
+            return made
+    return a2b_base64(text, strict_mode=True)
 
 
 def dumped_lines(rows, more):
@@ -338,6 +369,10 @@ cdef str _text(chars* at):
         return _unquoted(at).decode()
     at[0] = end + 1
     return PyUnicode_DecodeUTF8(<const char*>first, end - first, NULL)
+
+
+cdef inline unsigned int _bits(unsigned char character) noexcept:
+    return <unsigned int>_BITS_OF[character]
 
 
 cdef inline char* _room(bytearray out, Py_ssize_t used, Py_ssize_t size) except NULL:

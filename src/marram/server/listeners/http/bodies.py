@@ -17,8 +17,7 @@ Threading: pure functions.
 from __future__ import annotations
 
 import base64
-import binascii
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from io import BytesIO
 from json.encoder import encode_basestring_ascii
@@ -26,6 +25,7 @@ from typing import Any, Final
 
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import check_key, check_seconds, check_value
+from marram.foundation.native.json_text import from_base64
 from marram.server.listeners.http.json_pieces import (
     JsonText,
     Piece,
@@ -158,7 +158,7 @@ def read_nothing(body: Document) -> Sliced[None]:
 def decode_base64(text: str, what: str) -> bytes:
     """Decode strict base64: the standard alphabet, padded, nothing else. Raises Refused."""
     try:
-        return binascii.a2b_base64(text, strict_mode=True)
+        return from_base64(text)
     except ValueError:
         raise bad_request(f"{what} {_NOT_BASE64}") from None
 
@@ -194,7 +194,7 @@ def item_of(key: bytes, value: bytes, encoding: str) -> Sliced[JsonText]:
     return JsonText(joined([b"{", key_member(key), *members, b"}"]))
 
 
-def items_of(rows: Iterable[tuple[bytes, ...]], encoding: str) -> Sliced[JsonText]:
+def items_of(rows: list[tuple[bytes, ...]], encoding: str) -> Sliced[JsonText]:
     """Return keys and their values as an array of JSON objects. Raises Refused.
 
     HOT: benchmarks/parts/protocols.py.
@@ -209,7 +209,7 @@ def items_of(rows: Iterable[tuple[bytes, ...]], encoding: str) -> Sliced[JsonTex
             opening = b"}, {"
         pieces += joined(text)
         yield
-    return JsonText([*pieces, b"]" if opening == b"{" else b"}]"])
+    return JsonText([*pieces, b"}]" if rows else b"]"])
 
 
 # -- private ---------------------------------------------------------------------------------------

@@ -16,7 +16,6 @@ from base64 import b64encode
 from binascii import b2a_base64
 from codecs import getincrementaldecoder
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
 from json.encoder import encode_basestring_ascii
 from typing import Any, Final, TypeVar
 
@@ -141,26 +140,25 @@ def as_array(
 ) -> Sliced[list[Any] | JsonText]:
     """Return an array of the converted items. `convert` must turn ASCII bytes into their text."""
     pieces: list[Piece] = [b"["]
-    members: list[Any] = []
-    for run in runs_of(items):
-        if members:
-            pieces += *_pieces_within(members), b", "
-            members = []
+    run: list[Any] = []
+    # This does not use runs_of(), because taking a long item from `items` may be slow by itself.
+    for item in items:
+        if len(run) == _RUN_MEMBERS:
+            pieces += *_pieces_within(run), b", "
+            run.clear()
             yield
-        for item in run:
-            # HOT: most items are short strings, which need no generator.
-            if type(item) is bytes and len(item) <= _SHORT_BYTES and item.isascii():
-                members.append(item.decode())
-            else:
-                members.append((yield from convert(item)))
-    return members if len(pieces) == 1 else JsonText([*pieces, *_pieces_within(members), b"]"])
+        # HOT: most items are short strings, which need no generator.
+        if type(item) is bytes and len(item) <= _SHORT_BYTES and item.isascii():
+            run.append(item.decode())
+        else:
+            run.append((yield from convert(item)))
+    return run if len(pieces) == 1 else JsonText([*pieces, *_pieces_within(run), b"]"])
 
 
-def runs_of(items: Iterable[T]) -> Iterator[list[T]]:
+def runs_of(items: list[T]) -> Iterator[list[T]]:
     """Yield the items in lists, each of which is encoded in one slice."""
-    rest = iter(items)
-    while run := list(islice(rest, _RUN_MEMBERS)):
-        yield run
+    for at in range(0, len(items), _RUN_MEMBERS):
+        yield items[at : at + _RUN_MEMBERS]
 
 
 def joined(pieces: list[Piece]) -> list[Piece]:
