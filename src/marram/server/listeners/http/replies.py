@@ -24,7 +24,7 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from marram.foundation.knobs import knob
-from marram.foundation.native.bulks import MAP, SET, Bulks
+from marram.foundation.native.bulks import BULK_BYTES, MAP, SET, Bulks, read_bulks
 from marram.foundation.protocol.replies import (
     ByKey,
     DoubleText,
@@ -64,6 +64,7 @@ _JSON_HEADERS: Final = Headers({**SAFE_HEADERS, "Content-Type": JSON}).raw
 _SEND_BYTES: Final = knob("http.replies.send_bytes", 256 << 10)
 # How much of a reply in RESP is decoded at once.
 _DECODE_BYTES: Final = knob("http.replies.decode_bytes", 64 << 10)
+_DECODE_ITEMS: Final = max(1, _DECODE_BYTES // BULK_BYTES)
 _NO_LIMITS: Final = ReplyLimits(max_bulk_bytes=1 << 40, max_reply_bytes=1 << 40)
 
 
@@ -172,8 +173,15 @@ def error_members(error: Refused) -> dict[str, Any]:
 
 def _items_of(reply: Bulks) -> Iterator[Reply]:
     """Yield the items, a few at a time: as objects, all of them are several times as large."""
+    items: list[Reply] = []
+    start = 0
+    # HOT: the parser takes several times as long for short strings that are in no array.
+    while (stop := read_bulks(items, reply.wire, start, _DECODE_ITEMS, BULK_BYTES)) > start:
+        yield from items
+        items.clear()
+        start = stop
     parser = ReplyParser(_NO_LIMITS)
-    for at in range(0, len(reply.wire), _DECODE_BYTES):
+    for at in range(start, len(reply.wire), _DECODE_BYTES):
         yield from parser.feed(reply.wire[at : at + _DECODE_BYTES])
 
 
