@@ -1,18 +1,21 @@
 """The batches and scans of HTTP and gRPC, and the commands that they become.
 
-Threading: frozen values, pure functions.
+Threading: values that nothing changes, and pure functions.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 OPS_MAX: Final = 100_000
 """The most checks and changes in one batch."""
 
 
-class Put(NamedTuple):
+# HOT: the three operations are not frozen, which would make them three times as slow to create.
+@dataclass(slots=True)
+class Put:
     """Store `value`. ttl_ms: its time to live; None for no expiry."""
 
     key: bytes
@@ -20,13 +23,15 @@ class Put(NamedTuple):
     ttl_ms: int | None
 
 
-class Delete(NamedTuple):
+@dataclass(slots=True)
+class Delete:
     """Delete the key."""
 
     key: bytes
 
 
-class Check(NamedTuple):
+@dataclass(slots=True)
+class Check:
     """The key must have `value`. If that is None, it must exist or not, as `exists` says."""
 
     key: bytes

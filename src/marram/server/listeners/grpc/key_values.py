@@ -200,9 +200,10 @@ class KeyValues:
     def _put(self, request: messages.PutRequest) -> operations.Put:
         try:
             value = check_value(request.value, self._max_value_bytes)
+            key = check_key(request.key, self._max_key_bytes)
         except InvalidArgument as error:
             raise bad_request(str(error)) from None
-        return operations.Put(self._key(request.key), value, request.ttl_ms or None)
+        return operations.Put(key, value, request.ttl_ms or None)
 
     def _operations(self, request: messages.BatchRequest) -> list[operations.Operation]:
         ops: list[operations.Operation] = []
