@@ -170,7 +170,7 @@ def test_base64_is_decoded_and_refused_as_by_binascii() -> None:
         try:
             expected = a2b_base64(text, strict_mode=True)
         except ValueError:
-            with pytest.raises(ValueError):  # noqa: PT011
+            with pytest.raises(ValueError):
                 from_base64(text)
         else:
             assert from_base64(text) == expected, text
