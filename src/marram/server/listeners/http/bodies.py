@@ -208,6 +208,7 @@ def items_of(rows: list[tuple[bytes, ...]], encoding: str) -> Sliced[JsonText]:
             text += yield from value_pieces(value, encoding)
             opening = b"}, {"
         pieces += joined(text)
+        del text
         yield
     return JsonText([*pieces, b"}]" if rows else b"]"])
 

@@ -148,7 +148,7 @@ def as_array(
             run.clear()
             yield
         # HOT: most items are short strings, which need no generator.
-        if type(item) is bytes and len(item) <= _SHORT_BYTES and item.isascii():
+        if isinstance(item, bytes) and len(item) <= _SHORT_BYTES and item.isascii():
             run.append(item.decode())
         else:
             run.append((yield from convert(item)))

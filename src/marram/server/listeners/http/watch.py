@@ -151,6 +151,7 @@ def _text_of(changes: Changes, encoding: str, after: str) -> Sliced[list[Piece]]
                     text += yield from value_pieces(value, encoding, strict=False)
             text.append(_end_of(kind, number, type_).encode())
         pieces += joined(text)
+        del text
         yield
     if changes.position and (not changes.events or changes.events[-1].position != changes.position):
         pieces.append(f"id: {changes.position}\n\n".encode())
