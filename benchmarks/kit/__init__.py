@@ -10,6 +10,7 @@
     clusters.py     starts three nodes of marram or of etcd; slow_syncs.c delays their syncs
     watched_cluster.py   three nodes that are stopped and replaced, while a client times its writes
     load.py         one load generator for all protocols
+    many_keys.py    clients for scans, batches and watches, of marram and of etcd
     etcd_hosts.py   a cluster of etcd on test hosts
     seaweed.py      starts an S3 server
     results.py      keeps a part's figures, and decides whether a run may be published
