@@ -14,7 +14,7 @@ from statistics import median
 import click
 
 from benchmarks.command_costs import measuring
-from benchmarks.command_costs.measuring import PEERS, REDIS, ROUNDS, TURN_MS, multiples
+from benchmarks.command_costs.measuring import PEERS, REDIS, TURN_MS, multiples
 from benchmarks.command_costs.servers import checkouts
 from benchmarks.command_costs.workloads import WORKLOADS, Workload, at_two_sizes
 from benchmarks.kit.rounds import Run
@@ -33,7 +33,7 @@ from benchmarks.kit.rounds import Run
     help="Instead, measure commands on keys of two sizes, with this engine.",
 )
 @click.option("--valkey", is_flag=True, help="Measure valkey-server too.")
-@click.option("--rounds", type=click.IntRange(1), default=ROUNDS, show_default=True)
+@click.option("--rounds", type=click.IntRange(1), default=21, show_default=True)
 @click.option("--ms", default=TURN_MS, show_default=True, help="The processor time of one turn.")
 @click.option("--tiny", is_flag=True, help="Only show that the workloads run.")
 def main(
@@ -55,7 +55,7 @@ def main(
         run = Run(scratch, tiny)
         contenders = measuring.installed(run, PEERS if valkey else [REDIS])
         contenders |= checkouts(run, against)
-        measuring.measure(run, contenders, chosen, rounds, ms)
+        measuring.measure(run, contenders, chosen, rounds, turn_ms=ms)
     _show(run, [name for name in contenders if name != REDIS], chosen)
 
 

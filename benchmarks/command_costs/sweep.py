@@ -14,21 +14,23 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
+from math import inf
 
 from benchmarks.command_costs.catalog import KEYS, LARGE, SMALL, Case, expanded, words_of
 from benchmarks.command_costs.clients import Node, Request, connected
 from benchmarks.command_costs.measuring import REDIS
 from benchmarks.command_costs.servers import Contender, start
 from benchmarks.command_costs.workloads import each
-from benchmarks.kit.rounds import Failed, Run, rotations, timed
+from benchmarks.kit.rounds import Failed, Run, rotations
 from marram.lab.bench.resources import cpu_seconds
 from tests.polling import until
 
 _DEPTH_MAX = 200
 _TURN_US = 20_000
-# After a first round, there are as many as fit into _ROUNDS_S, within these limits.
-_ROUNDS_MIN, _ROUNDS_MAX, _ROUNDS_S = 2, 8, 0.6
+# So many rounds are taken, unless a case has used so many seconds of processor time.
+_ROUNDS_WITHIN_S = {2: inf, 3: 3.0, 15: 0.4}
+_LONG_US = 200_000  # so long a turn scatters little, and is not repeated
 _FALLS_ASLEEP_S = 0.0005
 
 COUNTS: dict[str, Callable[[float, float], bool]] = {
@@ -82,21 +84,38 @@ def _take_turns(
     """Return each server's least microseconds."""
     turns = {name: server.turn_of(case, elements) for name, server in servers.items()}
     depth_max = run.size(_DEPTH_MAX, 2) if case.is_pipelined(size) else 1
-    first_s, least_us = timed(lambda: {name: turn(1) for name, turn in turns.items()})
-    rounds = min(_ROUNDS_MAX, max(_ROUNDS_MIN, int(_ROUNDS_S / first_s)))
-    for name in chain.from_iterable(islice(rotations(list(turns)), run.size(rounds, 1))):
-        depth = max(1, min(depth_max, int(_TURN_US / least_us[name])))
-        least_us[name] = min(least_us[name], turns[name](depth))
+    least_us: dict[str, float] = {}
+    for order in islice(_rounds(servers), run.size(max(_ROUNDS_WITHIN_S), 2)):
+        for name in order:
+            if name not in least_us:
+                least_us[name] = turns[name](1)
+            elif least_us[name] < _LONG_US:
+                depth = max(1, min(depth_max, int(_TURN_US / least_us[name])))
+                least_us[name] = min(least_us[name], turns[name](depth))
     for server in servers.values():
         server.send(f"UNLINK t o {each('t#', depth_max)}", elements)
     return least_us
+
+
+def _rounds(servers: Mapping[str, _Server]) -> Iterator[list[str]]:
+    """Yield the order of each round, as long as _ROUNDS_WITHIN_S allows another."""
+
+    def used_s() -> float:
+        return time.process_time() + sum(cpu_seconds(server.pid) for server in servers.values())
+
+    began_s = used_s()
+    for done, order in enumerate(rotations(list(servers))):
+        spent_s = used_s() - began_s
+        if not any(done < most and spent_s < most_s for most, most_s in _ROUNDS_WITHIN_S.items()):
+            return
+        yield order
 
 
 class _Server:
     """A contender's server, and its only client."""
 
     def __init__(self, node: Node, stack: ExitStack) -> None:
-        self._pid = node.pid
+        self.pid = node.pid
         self._client = connected(node, stack, "SCRIPT LOAD return(1)")
         self._dumps: dict[int, dict[str, str]] = {}  # by the number of elements, and by word
         self.send("FUNCTION LOAD $LIBRARY", SMALL)
@@ -136,7 +155,7 @@ class _Server:
     def _clock_s(self, after_s: float = 0.0) -> float:
         # The kernel brings another process's clock up to date only when that process stops running.
         time.sleep(_FALLS_ASLEEP_S)
-        return until(lambda: now if (now := cpu_seconds(self._pid)) > after_s else None)
+        return until(lambda: now if (now := cpu_seconds(self.pid)) > after_s else None)
 
     def _request(self, text: str, elements: int) -> Request:
         meanings = words_of(elements) | self._dumps.get(elements, {})

@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 KEYS, FEW_KEYS = 10_000, 200
 PASSWORD = token_hex(12)
+HANDSHAKE = "TLS: handshake, GET"
 
 
 class Scene(NamedTuple):
@@ -299,7 +300,7 @@ GROUPS = {
             f"HELLO 3 AUTH default {PASSWORD}; CLIENT SETNAME app; {_GET}",
             "password",
         ),
-        _connecting("TLS: connect, GET", _GET, "tls", clients=4),
+        _connecting(HANDSHAKE, _GET, "tls", clients=4),
     ],
     "with a password, TLS or RESP3": [
         *_get_and_set("password", Scene("password")),

@@ -46,7 +46,10 @@ same durability, and take turns in several rounds. Rates and times are medians. 
 taken in each round, so on a noisy machine its median can differ from the ratio of two columns.
 Below 1, marram is slower, and a range that includes 1 shows no clear difference. Clients and
 servers share one machine, so no figure includes a network unless it says so. "Interpreted" is
-marram without its compiled modules."""
+marram without its compiled modules.
+
+The ratios depend on the processor, most of all where marram runs Python and its peer does not. The
+last line of each section names the processor that it was measured on."""
 
 
 class Row(NamedTuple):

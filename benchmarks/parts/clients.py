@@ -44,7 +44,7 @@ def measure(run: Run) -> None:
     with run.folder() as folder, Marram().running(folder, "none") as server:
 
         def turn(name: str) -> Figures:
-            arguments = name, str(server.port), str(run.seconds(1))
+            arguments = name, str(server.port), str(run.seconds(0.3))
             return figures_of_program(python_clients.__name__, arguments, PACKAGES)
 
         run.alternate(list(python_clients.CLIENTS), turn)

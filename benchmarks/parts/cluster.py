@@ -5,7 +5,7 @@ Threading: the main thread.
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, ExitStack
 from functools import partial
 from itertools import cycle
 from math import inf
@@ -13,7 +13,7 @@ from random import Random
 
 from benchmarks.kit.clusters import etcd_cluster, etcd_version, marram_cluster
 from benchmarks.kit.contenders import row_of
-from benchmarks.kit.load import EtcdClient, RespClient, requests_a_second
+from benchmarks.kit.load import EtcdClient, Kind, RespClient, requests_a_second
 from benchmarks.kit.report import Part, Row, Table
 from benchmarks.kit.rounds import Figures, Run, check
 
@@ -37,36 +37,41 @@ _SLOW_ROWS = [
     Row("slow-reads-1", "reads with a lease, 1 client"),
     Row("slow-reads-50", "reads with a lease, 50 clients"),
 ]
+_CLIENTS: dict[str, Kind] = {"marram": RespClient, "etcd": EtcdClient}
 _SYNC_MS = 2
+_TURN_S = 0.25
 
 
 def measure(run: Run) -> None:
-    """Each turn has a new cluster for each table."""
+    """Each table has new clusters. They take short turns, and each one idles during the other's."""
     run.versions["etcd"] = etcd_version()
-    total, seconds = run.size(10_000, 100), run.seconds(1.5)
+    total = run.size(10_000, 100)
+    rows = [row_of(number) for number in Random(1).sample(range(total), total)]
+    endless = {name: cycle(rows) for name in _CLIENTS}
+
+    def turn(ports: dict[str, int], row: str, name: str) -> Figures:
+        clients, writes = int(row.rpartition("-")[2]), "writes" in row
+        load = partial(requests_a_second, _CLIENTS[name], ports[name], endless[name])
+        rate = load(clients=clients, seconds=run.seconds(_TURN_S), writes=writes)
+        check(row != "slow-writes-1" or rate < 1000 / _SYNC_MS, "a write was faster than its sync")
+        return {row: rate}
+
+    for table, sync_ms in (_ROWS, 0), (_SLOW_ROWS, _SYNC_MS):
+        with ExitStack() as stack:
+            ports = {}
+            for name, kind in _CLIENTS.items():
+                folder = stack.enter_context(run.folder())
+                ports[name] = stack.enter_context(_cluster(run, name, folder, sync_ms))
+                requests_a_second(
+                    kind, ports[name], iter(rows), clients=50, seconds=inf, writes=True
+                )
+            for row in table:
+                run.alternate(list(ports), partial(turn, ports, row.name), turns=3)
+
+
+def _cluster(run: Run, name: str, folder: str, sync_ms: int) -> AbstractContextManager[int]:
     # One second is the default of both. A tiny run must keep its leader on a busy machine, too.
     election_ms = run.size(1000, 5000)
-    rows = [row_of(number) for number in Random(1).sample(range(total), total)]
-
-    def rates(name: str, table: list[Row], sync_ms: int) -> Figures:
-        with run.folder() as folder, _cluster(name, folder, election_ms, sync_ms) as port:
-            load = partial(requests_a_second, RespClient if name == "marram" else EtcdClient, port)
-            load(iter(rows), clients=50, seconds=inf, writes=True)
-            found = {}
-            for row in table:
-                clients, writes = int(row.name.rpartition("-")[2]), "writes" in row.name
-                found[row.name] = load(cycle(rows), clients=clients, seconds=seconds, writes=writes)
-            return found
-
-    def turn(name: str) -> Figures:
-        figures = rates(name, _ROWS, 0) | rates(name, _SLOW_ROWS, _SYNC_MS)
-        check(figures["slow-writes-1"] < 1000 / _SYNC_MS, "a write was faster than its sync")
-        return figures
-
-    run.alternate(("marram", "etcd"), turn)
-
-
-def _cluster(name: str, folder: str, election_ms: int, sync_ms: int) -> AbstractContextManager[int]:
     if name == "etcd":
         return etcd_cluster(folder, election_ms, sync_ms=sync_ms)
     lease = ("--read-lease-ms", "500") if sync_ms else ()

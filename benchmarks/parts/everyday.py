@@ -66,7 +66,7 @@ def _turn(run: Run, load_name: str, durability: str, count: int, name: str) -> F
             meet()  # marram's store has moved to its owner when all have opened it
             call(0)
             meet()
-            rate = rate_for(run.seconds(1), call, numbers())
+            rate = rate_for(run.seconds(0.5), call, numbers())
             meet()
         return {f"{load.name}-{durability}-{count}": rate}
 

@@ -5,6 +5,7 @@ Threading: the main thread.
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from functools import partial
 from itertools import cycle
 from math import inf
@@ -27,23 +28,24 @@ _CLIENTS: dict[str, dict[str, load.Kind]] = {
 
 
 def measure(run: Run) -> None:
-    """Each protocol of each turn has a new cluster."""
+    """Each protocol has new clusters. They take short turns, and each idles during the other's."""
     run.versions["etcd"] = etcd_version()
     rows = [(key_of(number), b"v" * 100) for number in range(run.size(2000, 50))]
     election_ms = run.size(1000, 5000)
+    put = partial(load.requests_a_second, clients=50, writes=True)
 
-    def rate(name: str, protocol: str) -> float:
-        cluster = marram_cluster if name == "marram" else etcd_cluster
-        with run.folder() as folder, cluster(folder, election_ms, follower=protocol) as port:
-            kind = _CLIENTS[name][protocol]
-            put = partial(load.requests_a_second, kind, port, clients=50, writes=True)
-            put(iter(rows), seconds=inf)
-            return put(cycle(rows), seconds=run.seconds(1.5))
+    def turn(ports: dict[str, int], protocol: str, name: str) -> Figures:
+        rate = put(_CLIENTS[name][protocol], ports[name], cycle(rows), seconds=run.seconds(0.3))
+        return {f"{protocol}-put": rate}
 
-    def turn(name: str) -> Figures:
-        return {f"{protocol}-put": rate(name, protocol) for protocol in _CLIENTS[name]}
-
-    run.alternate(list(_CLIENTS), turn)
+    for protocol in "grpc", "http":
+        with ExitStack() as stack:
+            ports = {}
+            for name, cluster in ("marram", marram_cluster), ("etcd", etcd_cluster):
+                folder = stack.enter_context(run.folder())
+                ports[name] = stack.enter_context(cluster(folder, election_ms, follower=protocol))
+                put(_CLIENTS[name][protocol], ports[name], iter(rows), seconds=inf)
+            run.alternate(list(ports), partial(turn, ports, protocol), turns=3)
 
 
 _ROWS = [Row("grpc-put", "gRPC: put"), Row("http-put", "HTTP: put")]

@@ -21,7 +21,7 @@ from benchmarks.kit.report import Part, Row, Table
 from benchmarks.kit.rounds import Failed, Figures, Run
 from tests.system.network.hosts import Network, lacking
 from tests.system.network.outages import Stories, Writers
-from tests.system.network.servers import Shard
+from tests.system.network.servers import RedirectedWriter, Shard
 
 _TEXT = """\
 Three nodes of each run on [test hosts](internals/test-rigs.md#on-a-network),
@@ -37,10 +37,24 @@ class _Outage(NamedTuple):
     story: Callable[[Stories], float]
     round_trip_ms: int = 0
     size: int = 3
+    note: str = ""
 
 
-def _losing(percent: int) -> Callable[[Stories], float]:
-    return partial(Stories.packets_are_lost, percent=percent)
+_REDIRECTED = """\
+While packets are lost, marram's clients follow `MOVED` to the leader and stay there, as clients of
+Redis Cluster do. etcd's followers pass writes on, so both have three clients that can write."""
+
+
+def _losing(title: str, percent: int, round_trip_ms: int = 0) -> _Outage:
+    story = partial(Stories.packets_are_lost, percent=percent)
+    return _Outage(f"{title}: longest pause", story, round_trip_ms, note=_REDIRECTED)
+
+
+def _closed_port(stories: Stories) -> float:
+    """The first writes can pass before TCP's windows are full, and the pause can come later."""
+    stories.the_leaders_port_lets_nothing_in()
+    time.sleep(stories.long_s / 4)
+    return stories.writers.longest_pause_s()
 
 
 _OUTAGES = {
@@ -58,17 +72,17 @@ _OUTAGES = {
     "firewall": _Outage(
         "a firewall forgets all connections", Stories.a_firewall_forgets_all_connections
     ),
-    "port": _Outage("the leader's port lets nothing in", Stories.the_leaders_port_lets_nothing_in),
+    "closed-port": _Outage("the leader's port lets nothing in: longest pause", _closed_port),
     "names": _Outage(
         "DNS is down, and the leader is killed", Stories.the_leader_dies_while_names_do_not_resolve
     ),
     "flaps-3": _Outage("one of three flaps for 120 s: longest pause", Stories.a_minority_flaps),
     "flaps-5": _Outage("two of five flap: longest pause", Stories.a_minority_flaps, size=5),
-    "loss-10": _Outage("10 % loss for 60 s: longest pause", _losing(10)),
-    "loss-3": _Outage("3 % loss, 50 ms: longest pause", _losing(3), 50),
-    "loss-5": _Outage("5 % loss, 150 ms: longest pause", _losing(5), 150),
+    "lossy-10": _losing("10 % loss for 60 s", 10),
+    "lossy-3": _losing("3 % loss, 50 ms", 3, 50),
+    "lossy-5": _losing("5 % loss, 150 ms", 5, 150),
 }
-_LASTING = [name for name in _OUTAGES if name.startswith(("flaps", "loss"))]
+_LASTING = [name for name in _OUTAGES if name.startswith(("flaps", "lossy"))]
 
 
 def _write(db: marram.RemoteDB, key: str) -> bool:
@@ -80,7 +94,7 @@ def _write(db: marram.RemoteDB, key: str) -> bool:
 
 def tell(contender: str, scratch: str, long_s: int, name: str) -> Figures:
     """Tell one story to a new cluster."""
-    _, story, round_trip_ms, size = _OUTAGES[name]
+    _, story, round_trip_ms, size, _ = _OUTAGES[name]
     with TemporaryDirectory(dir=scratch) as folder, Network(Path(folder)) as net:
         cluster = (
             EtcdCluster(net, size) if contender == "etcd" else Shard(net, size=size, named=True)
@@ -93,7 +107,10 @@ def tell(contender: str, scratch: str, long_s: int, name: str) -> Figures:
         if name == "handle" and isinstance(cluster, Shard):
             with marram.connect(cluster.url) as db, Writers(partial(_write, db)) as writers:
                 return {name: story(Stories(net, nodes, writers, long_s))}
-        with Writers(*(node.write for node in nodes)) as writers:
+        writes = [node.write for node in nodes]
+        if name.startswith("lossy") and isinstance(cluster, Shard):
+            writes = [RedirectedWriter(node, cluster.nodes).write for node in cluster.nodes]
+        with Writers(*writes) as writers:
             found = {name: story(Stories(net, nodes, writers, long_s))}
         return found | ({f"{name}-terms": 1 + cluster.epoch() - epoch} if name in _LASTING else {})
 
@@ -106,14 +123,14 @@ def measure(run: Run) -> None:
 
     def turn(contender: str) -> Figures:
         tell_one = partial(tell, contender, run.scratch, run.size(60, 1))
-        with ProcessPoolExecutor(5) as pool:
+        with ProcessPoolExecutor(6) as pool:
             told = pool.map(tell_one, reversed(_OUTAGES))
             return {row: figure for figures in told for row, figure in figures.items()}
 
     run.alternate(("marram", "etcd"), turn, rounds=3)
 
 
-_SECONDS = [Row(name, outage.title, is_time=True) for name, outage in _OUTAGES.items()]
+_SECONDS = [Row(name, it.title, is_time=True, note=it.note) for name, it in _OUTAGES.items()]
 _TERMS = [
     Row(f"{name}-terms", _OUTAGES[name].title.partition(":")[0], is_time=True) for name in _LASTING
 ]

@@ -86,7 +86,7 @@ def gaps(cluster: WatchedCluster, data: Data, names: Sequence[str]) -> Iterator[
     """
 
     def load(count: int) -> None:
-        _pipe(cluster.leader.port, data, count)
+        pipe(cluster.leader.port, data, count)
 
     def write_singly() -> None:
         rows = repeat((b"single", bytes(100)), data.keys // 80)
@@ -117,7 +117,7 @@ def gaps(cluster: WatchedCluster, data: Data, names: Sequence[str]) -> Iterator[
         check(stored == data.keys + 1, f"{stored!r} keys, and not the probe's and {data.keys}")
 
 
-def _pipe(port: int, data: Data, count: int) -> None:
+def pipe(port: int, data: Data, count: int) -> None:
     """Write so many of the keys, in a scattered order. Raises Failed."""
     command = ["redis-cli", "-h", HOST, "-p", str(port), "--pipe", "--pipe-timeout", "600"]
     rows = (row_of(number * _STRIDE % data.keys, data.value_bytes) for number in range(count))

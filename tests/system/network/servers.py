@@ -184,6 +184,23 @@ class Server:
         return "\n".join(self.status()["problems"])
 
 
+class RedirectedWriter:
+    """A client that begins at one node, and stays with the node that MOVED last named."""
+
+    def __init__(self, first: Server, nodes: Sequence[Server]) -> None:
+        self._node = first
+        self._by_address = {f"{node.name}:{RESP_PORT}": node for node in nodes}
+
+    def write(self, key: str) -> bool:
+        """As Server.write(). After MOVED, it tries once more at the node that is named."""
+        for _ in range(2):
+            reply = self._node.ask("SET", key, "1", timeout=2)
+            if not str(reply).startswith("MOVED "):
+                break
+            self._node = self._by_address[str(reply).split()[2]]
+        return bool(reply == b"OK")
+
+
 def exchange(sock: socket.socket, *words: str | bytes) -> Any:
     """Send a command, and return its reply. Raises OSError, EOFError."""
     sock.sendall(command(*(word.encode() if isinstance(word, str) else word for word in words)))
