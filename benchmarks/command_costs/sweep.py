@@ -1,18 +1,20 @@
 """Times the requests of the catalog on each contender, and counts the slow ones.
 
 A figure is the server's processor time, with all its threads, for one request in a pipeline. The
-contenders take turns, and the least figure of each one counts: a turn takes about a millisecond,
-so an interruption or a task in the background can multiply its time.
+contenders take turns, and the lower quartile of each one's turns counts; of up to four turns, that
+is the least. A turn takes about a millisecond, so a task in the background can multiply its time,
+and a moment in which the machine is quicker can halve it.
 
 Threading: the main thread.
 """
 
 from __future__ import annotations
 
+import os
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import islice
 from math import inf
@@ -59,10 +61,10 @@ def measure(run: Run, contenders: Mapping[str, Contender], cases: Sequence[Case]
             asked = {name: it for name, it in servers.items() if case.has_peer or name != REDIS}
             for size in case.sizes:
                 try:
-                    least_us = _take_turns(run, asked, case, size, elements[size])
+                    costs_us = _take_turns(run, asked, case, size, elements[size])
                 except Failed as error:
                     raise Failed(f"{case.row(size)}: {error}") from None
-                for name, cost_us in least_us.items():
+                for name, cost_us in costs_us.items():
                     run.keep(case.row(size), name, cost_us)
             yield case
 
@@ -81,20 +83,19 @@ def counts(run: Run, cases: Sequence[Case], contender: str) -> dict[str, int]:
 def _take_turns(
     run: Run, servers: Mapping[str, _Server], case: Case, size: int, elements: int
 ) -> dict[str, float]:
-    """Return each server's least microseconds."""
+    """Return each server's microseconds for a request."""
     turns = {name: server.turn_of(case, elements) for name, server in servers.items()}
     depth_max = run.size(_DEPTH_MAX, 2) if case.is_pipelined(size) else 1
-    least_us: dict[str, float] = {}
+    costs_us: dict[str, list[float]] = {name: [] for name in turns}
     for order in islice(_rounds(servers), run.size(max(_ROUNDS_WITHIN_S), 2)):
         for name in order:
-            if name not in least_us:
-                least_us[name] = turns[name](1)
-            elif least_us[name] < _LONG_US:
-                depth = max(1, min(depth_max, int(_TURN_US / least_us[name])))
-                least_us[name] = min(least_us[name], turns[name](depth))
+            least_us = min(costs_us[name], default=_TURN_US)  # the first turn has one request
+            if least_us < _LONG_US:
+                depth = max(1, min(depth_max, int(_TURN_US / least_us)))
+                costs_us[name].append(turns[name](depth))
     for server in servers.values():
         server.send(f"UNLINK t o {each('t#', depth_max)}", elements)
-    return least_us
+    return {name: sorted(found)[(len(found) - 1) // 4] for name, found in costs_us.items()}
 
 
 def _rounds(servers: Mapping[str, _Server]) -> Iterator[list[str]]:
@@ -111,11 +112,22 @@ def _rounds(servers: Mapping[str, _Server]) -> Iterator[list[str]]:
         yield order
 
 
+def _pin(pid: int) -> None:
+    """Keep a server's threads on the core that all contenders get.
+
+    A server tends to stay on its core, and one virtual core can be twice as fast as another.
+    """
+    for thread in os.listdir(f"/proc/{pid}/task"):
+        with suppress(ProcessLookupError):
+            os.sched_setaffinity(int(thread), {max(os.sched_getaffinity(0))})
+
+
 class _Server:
     """A contender's server, and its only client."""
 
     def __init__(self, node: Node, stack: ExitStack) -> None:
         self.pid = node.pid
+        _pin(node.pid)
         self._client = connected(node, stack, "SCRIPT LOAD return(1)")
         self._dumps: dict[int, dict[str, str]] = {}  # by the number of elements, and by word
         self.send("FUNCTION LOAD $LIBRARY", SMALL)

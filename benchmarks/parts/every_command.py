@@ -18,8 +18,8 @@ These {len(CASES)} requests cover all commands but those for administration and 
 those that only marram has. Redis 7.0 lacks the commands for a field's time to live. A request on a
 key runs with 10 and with 100,000 elements; a string has ten bytes for each. A figure is the
 server's processor time for one request in a pipeline of up to 200, or alone if it handles all
-100,000 elements. The servers take up to 15 turns, fewer for long requests, and the least time of
-each counts. Both write their log without syncing it.
+100,000 elements. The servers take up to 15 turns, fewer for long requests, and the lower
+quartile of their times counts. Both run on the same core, and write their log without syncing it.
 
 The first table counts a request if either size meets the condition. The second has the requests in
 which marram is furthest behind. `python -m benchmarks.every_command` prints all of them."""
