@@ -18,7 +18,6 @@ from unittest.mock import Mock
 import pytest
 
 from marram.foundation.protocol.replies import OK
-from marram.server.listeners.http.listener import BODY_FOLLOWS, _ResponseTransport
 from tests.server.serving import GatedEnv, Running, serving
 from tests.system.e2e.cluster import until
 
@@ -127,13 +126,6 @@ def test_a_short_response_is_sent_in_one_write(shared: Running) -> None:
             answer = web.ask(method, path)
             (write,) = own.transport.write.call_args_list
             assert write.args[0].endswith(b"\r\n\r\n" + answer.raw)
-
-
-def test_a_response_is_not_held_back_if_uvicorn_joins_its_head_and_body() -> None:
-    connection = Mock(scope={BODY_FOLLOWS: True})
-    response = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}"
-    _ResponseTransport(connection).write(response)
-    connection.transport.write.assert_called_once_with(response)
 
 
 def test_a_url_that_is_not_escaped_is_refused_with_that_reason(shared: Running) -> None:

@@ -2,8 +2,8 @@
 
     route.py        how a route is declared; read this to add one
     api.py          what a handler is given, to read a body and to run commands
-    app.py          the starlette application: the checks before every handler, error responses,
-                    and /openapi.json
+    app.py          the ASGI application: routing, the checks before every handler, error
+                    responses, and /openapi.json
 
 The routes, each declared above its handler:
 

@@ -11,14 +11,15 @@ Threading: the event loop's thread. A request is a coroutine that awaits its bod
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from starlette import requests
+from starlette.datastructures import Headers
+from starlette.requests import ClientDisconnect
 from starlette.types import Receive, Scope
 
-from marram.foundation.env.host_port import join_address
 from marram.foundation.knobs import knob
 from marram.server.assembly import Node
 from marram.server.commit import Committer
@@ -27,7 +28,7 @@ from marram.server.listeners.ack_headers import AckHeaders, HeaderValues
 from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.http.bodies import Limits, read_nothing
 from marram.server.listeners.http.json_slices import PIECE, Document, Sliced
-from marram.server.listeners.http.listener import CONNECTED
+from marram.server.listeners.http.listener import CONNECTED, ENDS
 from marram.server.listeners.http.replies import JSON, POSITION_HEADER
 from marram.server.listeners.recent import Recent
 from marram.server.listeners.refused import Refused, bad_request
@@ -43,10 +44,11 @@ T = TypeVar("T")
 _LARGE_BODY_BYTES: Final = knob("http.api.large_body_bytes", 1 << 20)
 
 
-class Request(requests.Request):
+class Request:
     """A request, with what the checks in app.py have found out.
 
-    query_names: the parameters that its route accepts.
+    scope, receive: ASGI's. query_names: the parameters that its route accepts.
+    path_params: the variable parts of its path, by their names.
 
     HOT: benchmarks/hot_paths.py --http. A request is asked for about ten headers, most of which it
     lacks. starlette's `headers` searches all of them each time, and raises for a missing one.
@@ -56,12 +58,27 @@ class Request(requests.Request):
     """The logged-in user. This attribute is not set for a public route."""
     ack_headers: AckHeaders
 
-    def __init__(self, scope: Scope, receive: Receive, query_names: list[str]) -> None:
-        super().__init__(scope, receive)
+    def __init__(
+        self, scope: Scope, receive: Receive, query_names: list[str], path_params: re.Match[str]
+    ) -> None:
+        self.scope = scope
+        self.receive = receive
         self.query_names = query_names
-        self.header_values: HeaderValues = {}
+        self.path_params = path_params
+        values: HeaderValues = {}
         for name, value in scope["headers"]:
-            self.header_values.setdefault(name.decode(), []).append(value.decode("latin-1"))
+            values.setdefault(name.decode(), []).append(value.decode("latin-1"))
+        self.header_values = values
+
+    @property
+    def method(self) -> str:
+        """The method, in upper case."""
+        return str(self.scope["method"])
+
+    @property
+    def headers(self) -> Headers:
+        """All headers, in their order."""
+        return Headers(scope=self.scope)
 
     def header(self, name: str) -> str | None:
         """The first value of a header, by its name in lower case."""
@@ -69,8 +86,8 @@ class Request(requests.Request):
 
     def ends(self) -> tuple[str, str]:
         """The client's address and the local one, as "host:port"."""
-        peer, local = self.scope["client"] or ("?", 0), self.scope["server"] or ("?", 0)
-        return join_address(*peer), join_address(*local)
+        ends: tuple[str, str] = self.scope[ENDS]
+        return ends
 
     def preconditions(self) -> list[bool]:
         """Return a list with True for `If-Match: *`, and False for `If-None-Match: *`.
@@ -79,6 +96,8 @@ class Request(requests.Request):
 
         Keys have no ETags, so a tag never matches: If-Match fails, and If-None-Match holds.
         """
+        if "if-match" not in self.header_values and "if-none-match" not in self.header_values:
+            return []
         for tags in self.header_values.get("if-match", ()):
             if tags.strip() not in ("", "*"):
                 message = "If-Match must be *, because keys have no ETags; nothing was changed"
@@ -124,9 +143,11 @@ class Api:
     def open(self, request: Request) -> Call:
         """Open a session in which the request runs its commands. Raises Refused."""
         scope = request.scope
+        peer, local = scope[ENDS]
         return self.calls.open(
             scope["client"],
-            *request.ends(),
+            peer,
+            local,
             request.ack_headers,
             request.caller,
             request.header_values,
@@ -158,8 +179,7 @@ class Api:
     async def read_json_bytes(self, request: Request) -> deque[bytes]:
         """Return a body declared as JSON, in chunks and unparsed. Raises Refused."""
         content_type = request.header("content-type")
-        kind = (content_type or "").partition(";")[0].strip().lower()
-        if kind != JSON:
+        if content_type != JSON and (kind := _media_type(content_type or "")) != JSON:
             # This also keeps a form on another site from writing: forms cannot send JSON.
             given = "no content type" if content_type is None else f"content type '{kind[:60]}'"
             raise Refused(
@@ -179,6 +199,10 @@ class Api:
             raise bad_request("this request takes no body")
 
 
+def _media_type(content_type: str) -> str:
+    return content_type.partition(";")[0].strip().lower()
+
+
 async def _read_all(request: Request, max_bytes: int) -> deque[bytes]:
     """Return the body in chunks."""
     length = request.header("content-length") or "0"
@@ -186,8 +210,12 @@ async def _read_all(request: Request, max_bytes: int) -> deque[bytes]:
         raise _too_large(max_bytes)
     chunks: deque[bytes] = deque()
     # Join small chunks in `last`, because a client may send the body a byte at a time.
-    last, size_bytes = bytearray(), 0
-    async for chunk in request.stream():
+    last, size_bytes, has_more = bytearray(), 0, True
+    while has_more:
+        message = await request.receive()
+        if message["type"] != "http.request":
+            raise ClientDisconnect
+        chunk, has_more = message["body"], message["more_body"]
         size_bytes += len(chunk)
         if size_bytes > max_bytes:
             raise _too_large(max_bytes)

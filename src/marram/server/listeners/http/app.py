@@ -1,4 +1,4 @@
-"""The HTTP API: a starlette application over the same node that RESP uses.
+"""The HTTP API: an ASGI application over the same node that RESP uses.
 
 A request passes the checks in _handle(), in this order: Host, login, permission, Origin,
 preconditions, query, and the headers about replicas. Then its route's handler runs. A check or a
@@ -15,14 +15,12 @@ Threading: the event loop's thread.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
-from dataclasses import dataclass
 from typing import Final
 
+from starlette.datastructures import URL
 from starlette.requests import ClientDisconnect
-from starlette.responses import Response
-from starlette.routing import Route as StarletteRoute
-from starlette.routing import Router
+from starlette.responses import RedirectResponse, Response
+from starlette.routing import compile_path
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from marram.server.config import ServerConfig
@@ -66,47 +64,41 @@ ROUTES: Final[tuple[Route, ...]] = (
 
 def application(api: Api, config: ServerConfig) -> ASGIApp:
     """Return the ASGI application that serves ROUTES."""
-    access, loop = Access(config), asyncio.get_running_loop()
-    paths: dict[str, dict[str, Route]] = {}
-    for route in ROUTES:
-        paths.setdefault(route.path, {})[route.method] = route
-    # One starlette route for each path, so that a 405 lists all methods of that path.
-    routes = [
-        StarletteRoute(path, _Endpoint(api, access, each, loop)) for path, each in paths.items()
-    ]
-    no_route = Refused(404, "no_such_route", "there is nothing here; see /openapi.json")
-    router = Router(routes, default=error_response(no_route))
-
-    def serve(scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
-        # Route by the path as it was sent. A key may contain any bytes, such as an escaped
-        # newline, and these must not affect routing.
-        scope["path"] = scope["raw_path"].decode("ascii")
-        return router.app(scope, receive, send)
-
-    return serve
+    return _Application(api, Access(config))
 
 
-@dataclass(frozen=True, slots=True)
-class _Endpoint:
-    """The ASGI application for one path. routes: by method.
+class _Application:
+    """Finds a request's route, runs it, and sends its response.
 
     It answers errors itself, so a request needs none of starlette's three layers for exceptions.
     """
 
-    api: Api
-    access: Access
-    routes: dict[str, Route]
-    loop: asyncio.AbstractEventLoop
+    def __init__(self, api: Api, access: Access) -> None:
+        self._api = api
+        self._access = access
+        self._loop = asyncio.get_running_loop()
+        paths: dict[str, dict[str, Route]] = {}
+        for route in ROUTES:
+            paths.setdefault(route.path, {})[route.method] = route
+        # Each path's pattern, and its routes by method.
+        self._paths = [(compile_path(path)[0], routes) for path, routes in paths.items()]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        method = scope["method"]
-        if (route := self.routes.get("GET" if method == "HEAD" else method)) is None:
-            return await error_response(self._not_allowed(method))(scope, receive, send)
+        # Route by the path as it was sent. A key may contain any bytes, such as an escaped
+        # newline, and these must not affect routing.
+        path, method = scope["raw_path"].decode("ascii"), scope["method"]
+        for pattern, routes in self._paths:  # noqa: B007 - the routes are used below
+            if found := pattern.match(path):
+                break
+        else:
+            return await self._not_found(scope, path)(scope, receive, send)
+        if (route := routes.get("GET" if method == "HEAD" else method)) is None:
+            return await error_response(_not_allowed(method, routes))(scope, receive, send)
         # HOT: pass the loop, or Python 3.11 makes a system call, getpid(), to find it.
-        scope[TASK] = asyncio.current_task(self.loop)
-        request = Request(scope, receive, route.query_names)
+        scope[TASK] = asyncio.current_task(self._loop)
+        request = Request(scope, receive, route.query_names, found)
         try:
-            response = await _handle(self.api, self.access, route, request)
+            response = await _handle(self._api, self._access, route, request)
         except Refused as error:
             response = error_response(error)
             if error.status == 401 and request.header("x-requested-with"):
@@ -128,9 +120,9 @@ class _Endpoint:
             raise  # uvicorn logs it with its traceback
         if response.status_code == 421:
             # Nothing has run, and a browser sends the request again after this status.
-            self.access.forget_write(request)
-        key = (route.name, response.status_code)
-        self.api.requests[key] = self.api.requests.get(key, 0) + 1
+            self._access.forget_write(request)
+        counts, key = self._api.requests, (route.name, response.status_code)
+        counts[key] = counts.get(key, 0) + 1
         try:
             await response(scope, receive, send)
         except asyncio.CancelledError:
@@ -138,10 +130,19 @@ class _Endpoint:
             # normally, or uvicorn would log a traceback.
             return None
 
-    def _not_allowed(self, method: str) -> Refused:
-        allowed = ", ".join(sorted(self.routes)).replace("GET", "GET, HEAD")
-        message = f"{method[:20]} is not possible here; try {allowed}"
-        return Refused(405, "method_not_allowed", message, headers={"Allow": allowed})
+    def _not_found(self, scope: Scope, path: str) -> Response:
+        """Redirect if the path only has a slash too many or too few at its end; else refuse."""
+        other = path.rstrip("/") if path.endswith("/") else path + "/"
+        if any(pattern.match(other) for pattern, _ in self._paths):
+            return RedirectResponse(URL(scope={**scope, "path": other}))
+        no_route = Refused(404, "no_such_route", "there is nothing here; see /openapi.json")
+        return error_response(no_route)
+
+
+def _not_allowed(method: str, routes: dict[str, Route]) -> Refused:
+    allowed = ", ".join(sorted(routes)).replace("GET", "GET, HEAD")
+    message = f"{method[:20]} is not possible here; try {allowed}"
+    return Refused(405, "method_not_allowed", message, headers={"Allow": allowed})
 
 
 async def _handle(api: Api, access: Access, route: Route, request: Request) -> Response:

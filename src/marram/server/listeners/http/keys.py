@@ -104,9 +104,10 @@ async def _put_key(api: Api, request: Request) -> Response:
     key = read_key(request, api.limits)
     put = await api.read_body(request, lambda body: read_put(body, key, api.limits))
     ttl = () if put.ttl_ms is None else (b"PX", b"%d" % put.ttl_ms)
-    only_if = [b"XX" if exists else b"NX" for exists in request.preconditions()]
-    if len(only_if) > 1:
+    must_exist = request.preconditions()
+    if len(must_exist) > 1:
         raise _precondition_failed()
+    only_if = (b"XX" if must_exist[0] else b"NX",) if must_exist else ()
     reply, call = await api.run(request, b"SET", key, put.value, *ttl, *only_if, key=key)
     if reply is None:
         raise _precondition_failed()

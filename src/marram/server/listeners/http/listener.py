@@ -30,7 +30,7 @@ import asyncio
 import json
 import logging
 import socket
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -45,6 +45,7 @@ from uvicorn.protocols.http.httptools_impl import (
     RequestResponseCycle,
 )
 
+from marram.foundation.env.host_port import join_address
 from marram.foundation.env.tcp import set_options
 from marram.server.config import ServerConfig
 from marram.server.listeners.wrong_port import refusal_of_link
@@ -74,8 +75,11 @@ TLS: Final = "marram.tls"
 IS_FEED: Final = "marram.is_feed"
 """Key in a request's scope, which its handler adds if the response is a change feed."""
 
-BODY_FOLLOWS: Final = "marram.body_follows"
-"""Key in a request's scope, which a response adds if it sends a short body right after its head."""
+ENDS: Final = "marram.ends"
+"""Key in a request's scope: the client's address and the local one, as "host:port"."""
+
+RESPOND: Final = "marram.respond"
+"""Key in a request's scope: _Connection.respond(), which sends a whole response."""
 
 MAX_HEADERS: Final = 100
 MAX_HEADER_BYTES: Final = 32 << 10
@@ -89,6 +93,7 @@ _UNREAD_FEED_S: Final = 3600
 # Health checks may open this many connections above the limit.
 _PROBES_MAX: Final = 32
 _PROBE_PATHS: Final = (b"/livez", b"/readyz", b"/v1/health")
+_CLOSE: Final = (b"connection", b"close")
 _NOT_HTTP: Final = (
     400,
     "bad_request",
@@ -125,7 +130,6 @@ class HttpListener(uvicorn.Server):
                 proxy_headers=False,
                 server_header=False,
                 date_header=True,
-                timeout_keep_alive=config.http_keepalive_s,
                 timeout_graceful_shutdown=self._stop_timeout_s,
                 backlog=config.tcp_backlog,
             )
@@ -174,6 +178,7 @@ class _Connection(HttpToolsProtocol):
     max_connections = 1000
     max_url_bytes = 256 << 10
     request_timeout_s = 30
+    keepalive_s = 75
     unread_at_stop_s = 2
     probe_s = 0
     tls: Tls | None = None
@@ -197,15 +202,26 @@ class _Connection(HttpToolsProtocol):
         # This event is set when the client has left, or has only closed its sending side.
         self._eof = asyncio.Event()
         self._is_connected = partial(is_connected, transport)
+        self._response_transport = _ResponseTransport(transport, self.end)
+        peer, local = self.client or ("?", 0), self.server or ("?", 0)
+        self._in_every_scope: dict[str, Any] = {
+            CLIENT_EOF: self._eof,
+            TLS: self.tls,
+            CONNECTED: self._is_connected,
+            ENDS: (join_address(*peer), join_address(local[0], local[1] or 0)),
+            RESPOND: self.respond,
+        }
         self._waited_s = 0
+        # The client has been silent for this many ticks since its last response; None if it has not.
+        self._idle_s: int | None = None
         # This many bytes of responses were unsent a second ago.
         self._unsent_before = 0
         self._received = 0
         self._is_complete = True  # no request is arriving
         self._is_ending = False
         self._is_stopping = False  # the server stops
-        self._unanswered: list[RequestResponseCycle] = []  # requests that are not answered yet
-        self._headers_seen = 0
+        # These requests are not answered yet. Only the first one runs.
+        self._unanswered: deque[RequestResponseCycle] = deque()
         self._header_bytes = 0
         # This many bytes were received since the last complete head, or the last piece of a body.
         self._head_bytes = 0
@@ -227,6 +243,7 @@ class _Connection(HttpToolsProtocol):
             self.transport.write(refusal)
             self.transport.close()
             return
+        self._idle_s = None
         self._received += len(data)
         if self._received >= _PACE_BYTES and not self._is_refused():
             self._received = self._waited_s = 0
@@ -251,16 +268,16 @@ class _Connection(HttpToolsProtocol):
         self._eof.set()
         self.departed.pop(self, None)
         for cycle in self._unanswered:
-            cycle.disconnected = not cycle.response_complete
+            cycle.disconnected = True
             cycle.message_event.set()
             if not cycle.response_started and TASK in cycle.scope:
                 cycle.scope.pop(TASK).cancel()  # type: ignore[typeddict-item]
         super().connection_lost(exc)
-        # uvicorn may leave its keep-alive timer running, which keeps this object alive.
-        self._unset_keepalive_if_required()
-        # Drop the requests, which refer back to this object. Otherwise only the garbage collector
-        # would free that cycle.
-        self.cycle, self._unanswered = None, []  # type: ignore[assignment]
+        # Drop what refers back to this object. Otherwise only the garbage collector would free
+        # these cycles.
+        self.cycle = self.scope = self._response_transport = None  # type: ignore[assignment]
+        self._in_every_scope.clear()
+        self._unanswered.clear()
         self.pipeline.clear()
 
     def resume_writing(self) -> None:
@@ -270,16 +287,14 @@ class _Connection(HttpToolsProtocol):
 
     def on_message_begin(self) -> None:
         """A request begins."""
-        self._headers_seen = self._header_bytes = 0
+        self._header_bytes = 0
         self._is_complete = False
         super().on_message_begin()
-        self.scope[CLIENT_EOF] = self._eof  # type: ignore[typeddict-unknown-key]
-        self.scope[TLS] = self.tls  # type: ignore[typeddict-unknown-key]
-        self.scope[CONNECTED] = self._is_connected  # type: ignore[typeddict-unknown-key]
+        self.scope |= self._in_every_scope  # type: ignore[typeddict-item]
 
     def on_url(self, url: bytes) -> None:
         """A piece of the request's target."""
-        super().on_url(url)
+        self.url += url
         # The URL does not count towards the header limit, because it has its own limit.
         self._head_bytes -= len(url)
         if len(self.url) > self.max_url_bytes:
@@ -287,11 +302,11 @@ class _Connection(HttpToolsProtocol):
 
     def on_header(self, name: bytes, value: bytes) -> None:
         """A header (or a trailer, which counts as one)."""
-        self._headers_seen += 1
         self._header_bytes += len(name) + len(value)
-        if self._headers_seen > MAX_HEADERS or self._header_bytes > MAX_HEADER_BYTES:
+        if len(self.headers) >= MAX_HEADERS or self._header_bytes > MAX_HEADER_BYTES:
             self._refuse(*_TOO_LARGE)
-        super().on_header(name, value)
+        # HOT: super() would take as long as the rest of this method.
+        HttpToolsProtocol.on_header(self, name, value)
 
     def head(self) -> bytes:
         """Return the request line and the headers again, without the Upgrade header."""
@@ -319,8 +334,7 @@ class _Connection(HttpToolsProtocol):
             self.scope |= {"raw_path": path, "query_string": query}
         if self._is_surplus:
             self.cycle.keep_alive = False
-        self.cycle.transport = _ResponseTransport(self)
-        self._unanswered = [each for each in self._unanswered if not each.response_complete]
+        self.cycle.transport = self._response_transport
         self._unanswered.append(self.cycle)
 
     def on_body(self, body: bytes) -> None:
@@ -336,14 +350,44 @@ class _Connection(HttpToolsProtocol):
         self._is_complete = True
         super().on_message_complete()
 
+    def respond(self, status: int, headers: list[tuple[bytes, bytes]], body: bytes) -> bool:
+        """Send the whole response to the running request, in one packet.
+
+        headers: valid ones, with Content-Length. Returns False, and sends nothing, if the client
+        has yet to read earlier responses.
+
+        HOT: through ASGI, the head and the body are two messages, and each header is checked and
+        searched again. That takes a fifth of a GET's time.
+        """
+        if not self._unanswered or (cycle := self._unanswered[0]).disconnected:
+            return True
+        if self.flow.write_paused:
+            return False
+        lines = [*self.server_state.default_headers, *headers]
+        if _CLOSE in headers:
+            cycle.keep_alive = False
+        elif not cycle.keep_alive:
+            lines.append(_CLOSE)
+        head = b"\r\n".join(map(b": ".join, lines))
+        body = b"" if cycle.scope["method"] == "HEAD" else body
+        self.transport.write(b"".join((STATUS_LINE[status], head, b"\r\n\r\n", body)))
+        cycle.response_started = cycle.response_complete = True
+        if not cycle.keep_alive:
+            self.end()
+        self.on_response_complete()
+        return True
+
     def on_response_complete(self) -> None:
         """The response is sent; the next request may run."""
-        if self._is_ending:
-            self.flow.resume_reading()
-        else:
+        if self._unanswered:
+            self._unanswered.popleft()
+        if self.pipeline and not self._is_ending:
             super().on_response_complete()
-            is_answered = self.cycle is None or self.cycle.response_complete
-            if self._eof.is_set() and is_answered:
+        elif not self.transport.is_closing():
+            self.flow.resume_reading()
+            # HOT: tick() ends an idle connection. uvicorn would start a timer for each response.
+            self._idle_s = 0
+            if self._eof.is_set() and not self._is_ending:
                 self.transport.close()
 
     def end(self) -> None:
@@ -394,11 +438,14 @@ class _Connection(HttpToolsProtocol):
             self.departed[self] = None
         before, self._unsent_before = self._unsent_before, self.transport.get_write_buffer_size()
         is_stuck = 0 < before <= self._unsent_before
+        if self._idle_s is not None:
+            self._idle_s += 1
+            if self._idle_s > self.keepalive_s and not self._is_ending:
+                self.transport.close()
         if self._is_ending or is_stuck:
             waits = True
         elif self.cycle is not None and self.cycle.response_complete:
-            # While uvicorn's own keep-alive timer is running, leave the timeout to that timer.
-            waits = self.timeout_keep_alive_task is None
+            waits = self._idle_s is None
         else:
             waits = self.cycle is None or self.cycle.more_body
         self._waited_s = self._waited_s + 1 if waits else 0
@@ -429,9 +476,9 @@ class _Connection(HttpToolsProtocol):
 
     def _is_waiting(self) -> bool:
         """Whether the running request has sent nothing yet, or is a feed."""
-        running = next((each for each in self._unanswered if not each.response_complete), None)
-        if running is None or self.transport.is_closing():
+        if not self._unanswered or self.transport.is_closing():
             return False
+        running = self._unanswered[0]
         return not running.response_started or IS_FEED in running.scope
 
     def _unread_limit_s(self) -> int:
@@ -475,27 +522,15 @@ class _Parser(HttpRequestParser):
 
 
 class _ResponseTransport(asyncio.Transport):
-    """The transport of one of uvicorn's requests. Its close() is _Connection.end()."""
+    """The transport of uvicorn's requests. Its close() is _Connection.end()."""
 
-    def __init__(self, connection: _Connection) -> None:
+    def __init__(self, inner: asyncio.Transport, end: Callable[[], None]) -> None:
         super().__init__()
-        self._inner = connection.transport
-        self._end = connection.end
-        self._scope = connection.scope
-        self._head = b""
+        self._inner = inner
+        self._end = end
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        # HOT: a head and a short body share one packet, which saves an eighth of a GET's time.
-        follows = self._scope.pop(BODY_FOLLOWS, False)  # type: ignore[typeddict-item]
-        # Hold the data back only if it ends like a head. uvicorn does not promise to write a head
-        # alone, and a whole response must not be held.
-        if follows and data[-4:] == b"\r\n\r\n":
-            self._head = bytes(data)
-        elif self._head:
-            head, self._head = self._head, b""
-            self._inner.write(head + data)
-        else:
-            self._inner.write(data)
+        self._inner.write(data)
 
     def get_extra_info(self, name: str, default: object = None) -> Any:
         return self._inner.get_extra_info(name, default)
@@ -518,6 +553,7 @@ def _protocol_factory(
         # An escaped byte of a key takes three in a URL; the rest is for path and query.
         "max_url_bytes": 3 * config.max_key_bytes + (64 << 10),
         "request_timeout_s": config.http_request_timeout_s,
+        "keepalive_s": config.http_keepalive_s,
         "unread_at_stop_s": int(config.shutdown_timeout_s / 5),
         "probe_s": config.tcp_keepalive_s,
     }

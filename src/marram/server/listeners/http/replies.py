@@ -50,7 +50,7 @@ from marram.server.listeners.http.json_pieces import (
     pieces_of,
 )
 from marram.server.listeners.http.json_slices import Sliced
-from marram.server.listeners.http.listener import BODY_FOLLOWS
+from marram.server.listeners.http.listener import RESPOND
 from marram.server.listeners.refused import Refused
 
 JSON: Final = "application/json"
@@ -85,19 +85,22 @@ class JsonResponse(Response):
         self._pieces = pieces_of(body)
         self._size_bytes = sum(map(len, self._pieces))
         self.raw_headers = [*_JSON_HEADERS, (b"content-length", b"%d" % self._size_bytes)]
-        for name, value in (headers or {}).items():
+        for name, value in headers.items() if headers else ():
+            if not value.isprintable():
+                raise ValueError(f"the header {name} must not contain a control character")
             self.raw_headers.append((name.lower().encode(), value.encode("latin-1")))
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send the response (ASGI)."""
-        is_short = self._size_bytes <= _SEND_BYTES
-        scope[BODY_FOLLOWS] = is_short and scope["method"] != "HEAD"
+        if self._size_bytes <= _SEND_BYTES:
+            body = self._pieces[0]
+            if len(self._pieces) > 1 or not isinstance(body, bytes):
+                body = b"".join(bytes_of(self._pieces))
+            if scope[RESPOND](self.status_code, self.raw_headers, body):
+                return
         await send(
             {"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers}
         )
-        if is_short:
-            await send({"type": "http.response.body", "body": b"".join(bytes_of(self._pieces))})
-            return
         async for part in parts_of(self._pieces):
             await send({"type": "http.response.body", "body": part, "more_body": True})
         await send({"type": "http.response.body"})

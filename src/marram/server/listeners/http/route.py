@@ -8,7 +8,7 @@
         keys, _ = await api.run(request, b"DBSIZE")
         return JsonResponse({"keys": keys})
 
-Everything else follows from the declaration: starlette's routing, the checks before the handler
+Everything else follows from the declaration: the routing and the checks before the handler
 (app.py), the query parameters that are accepted (query.py), and the OpenAPI document (openapi.py).
 
 The schemas only describe bodies. Requests are validated by the parsers in bodies.py and query.py.
