@@ -61,7 +61,7 @@ def check_nothing_is_left(running: Running) -> None:
     listener, clients = listener_of(running.server), running.server.node.clients
     rpcs = listener._rpcs
     held = listener._connections, listener._anonymous, rpcs._all, rpcs._anonymous, rpcs._waiting
-    until(lambda: not (any(held) or rpcs._starting or len(clients)), "all calls to be freed")
+    until(lambda: not (any(held) or len(clients)), "all calls to be freed")
 
 
 def connect(running: Running, **options: int) -> Client:

@@ -43,7 +43,7 @@ BUGS = {
         "miss_their_ack_level", _CONNECTION, "if entry.may_have_push:", "if False:"
     ),
     "an HTTP request waits too late": _bug(
-        "miss_their_ack_level", "server/listeners/calls.py", "if replies:\n", "if False:\n"
+        "miss_their_ack_level", "server/listeners/calls.py", "if not is_first:\n", "if False:\n"
     ),
     "an HTTP check of a range is not guarded": _bug(
         "write_lock", "server/listeners/http/command.py", "if not calls.keys_of(args) or ", "if "
@@ -120,8 +120,8 @@ BUGS = {
     "a late body keeps its user's former rights": _bug(
         "without_commands",
         "server/listeners/calls.py",
-        "node.logins.accept(session, current)",
-        "node.logins.accept(session, user)",
+        "session.log_in(current)",
+        "session.log_in(user)",
     ),
     "a script keeps its user's former rights": _bug(
         "without_these_keys",

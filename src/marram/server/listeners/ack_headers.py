@@ -55,9 +55,10 @@ _NONE: Final = AckHeaders(None, None, 0)
 
 def read_ack_headers(headers: HeaderValues, *, writes: bool) -> AckHeaders:
     """Parse a request's headers. writes: whether it may change data. Raises Refused."""
-    own = [name for name in headers if name.startswith("x-marram-")]
-    if not own:
+    # HOT: most requests have none of these headers, and one search of all names shows that.
+    if "x-marram-" not in " ".join(headers):
         return _NONE
+    own = [name for name in headers if name.startswith("x-marram-")]
     if unknown := [name for name in own if name not in _NAMES]:
         raise bad_request(
             f"a request has no header {unknown[0][:60]}, only {', '.join(sorted(_NAMES))}"

@@ -81,7 +81,7 @@ class Call:
     # HOT: only a forwarded request assigns these.
     _forwarding: Forwarding | None = None
     _forwarded_at = ""  # the position that a leader has reported
-    _limit: asyncio.Timeout | None = None  # cancels the running work of at_leaders()
+    _work: asyncio.Task[object] | None = None  # what at_leaders() waits for
     _next_look: asyncio.TimerHandle | None = None
 
     def __init__(
@@ -93,6 +93,7 @@ class Call:
         acks: AckRequest | None,
         forwarder: Forwarder | None,
         headers: HeaderValues,
+        is_connected: Callable[[], bool],
     ) -> None:
         """client: identifies the request's connection. acks: applies to each of its writes.
 
@@ -115,6 +116,7 @@ class Call:
         self._acks = acks
         self._forwarder = forwarder
         self._headers = headers
+        self._is_connected = is_connected
         self._is_ended = False
         self._awaited: asyncio.Future[Reply] | None = None  # the reply of a deferred command
 
@@ -137,19 +139,19 @@ class Call:
 
     def end(self) -> None:
         """Stop running and waiting: the session was killed, or has lost its user or client."""
-        self._is_ended = True
+        was_ended, self._is_ended = self._is_ended, True
         if self._awaited is not None and not self._awaited.done():
             self._awaited.set_exception(_ended())
-        if self._limit is not None and not self._limit.expired():
-            self._limit.reschedule(0)
+        if self._work is not None and not was_ended:
+            self._work.cancel()
 
-    def check_client(self, is_connected: Callable[[], bool]) -> bool:
+    def check_client(self) -> bool:
         """Return whether the client is still connected, and end the request if it is not.
 
         The node skips the waiting command of a client that has left, and relies on the listener to
         end its session. But uvicorn never cancels a request.
         """
-        if not is_connected():
+        if not self._is_connected():
             self.end()
         return not self._is_ended
 
@@ -170,9 +172,10 @@ class Call:
         """
         if key and (redirection := self.redirection(commands[0], key)):
             return await self.forward(commands, key, redirection)
-        node, session = self._node, self._session
-        self._committer.note_client(self._client)
+        node, session, committer = self._node, self._session, self._committer
+        committer.note_client(self._client)
         node.begin_turn()
+        positions = committer.positions
         replies: list[Any] = []
         for args in commands:
             if may_yield and replies and self._is_turn_over(len(replies)):
@@ -181,31 +184,23 @@ class Call:
                 raise _half_done() if replies else _ended()
             if self._acks is not None:
                 session.modify_next(session.next_request._replace(acks=self._acks))
-            before = self._committer.positions.last
+            before = positions.last
             if at_once:
                 # Under the store's lock, commands do long work themselves and are not postponed.
                 with node.store.lock:
                     reply = node.execute(session, args)
             else:
                 reply = node.execute(session, args)
-            self._depend_on(node.reply_position, before)
-            if isinstance(reply, Deferred):
-                later = reply
-                self._committer.wake()
-                if replies:
-                    self._begin_wait()
-                later.on_done(partial(self._note_deferred, later))
-                self._awaited = _reply_of(later)
-                self.has_waited = True
-                session.touched |= self.is_spoiled_by_wait
-                reply = await self._awaited
-                self._depend_on(later.reply_position, before)
-                self._committer.note_client(self._client)
-                node.begin_turn()
+            position = node.reply_position
+            # HOT: a read of committed data depends on nothing.
+            if position:
+                self._depend_on(position, before)
+            if type(reply) is Deferred:
+                reply = await self._wait_for(reply, before, is_first=not replies)
             else:
-                self._note_position(node.reply_position)
+                self._note_position(position)
             replies.append(reply)
-        self._committer.wake_after_requests()
+        committer.wake_after_requests()
         self._begin_wait()
         # The node may have held the commands back, until another node has become their leader.
         if key and type(reply) is ErrorReply and self.is_redirection(reply):
@@ -279,15 +274,20 @@ class Call:
         if self._is_ended:
             work.close()
             raise _ended()
+        # The client's timeouts need a task, which a gRPC call lacks.
+        task = self._work = asyncio.get_running_loop().create_task(work)
+        if writes:
+            self._look_later()
         try:
-            async with asyncio.timeout(None) as self._limit:
-                if writes:
-                    self._look_later()
-                return await work
-        except TimeoutError:
-            raise (_half_done() if writes else _ended()) from None
+            return await task
+        except asyncio.CancelledError:
+            if self._is_ended:
+                raise (_half_done() if writes else _ended()) from None
+            raise
         finally:
-            self._limit = None
+            # An error's traceback has this frame, and the task has that error: break the cycle.
+            del task
+            self._work = None
             if self._next_look is not None:
                 self._next_look.cancel()
 
@@ -301,6 +301,21 @@ class Call:
         self._next_look = asyncio.get_running_loop().call_later(_LOOK_S, look)
 
     # -- private -----------------------------------------------------------------------------------
+
+    async def _wait_for(self, later: Deferred, before: int, *, is_first: bool) -> Reply:
+        """Return the reply of a deferred command. before: `last` before the command ran."""
+        self._committer.wake()
+        if not is_first:
+            self._begin_wait()
+        later.on_done(partial(self._note_deferred, later))
+        self._awaited = _reply_of(later)
+        self.has_waited = True
+        self._session.touched |= self.is_spoiled_by_wait
+        reply = await self._awaited
+        self._depend_on(later.reply_position, before)
+        self._committer.note_client(self._client)
+        self._node.begin_turn()
+        return reply
 
     def _is_turn_over(self, commands_done: int) -> bool:
         entry = self._session.last_command
@@ -317,24 +332,30 @@ class Call:
 
     def _depend_on(self, position: int, before: int) -> None:
         """Record the position that a reply depends on. before: `last` before the command ran."""
-        self._depends_on = max(self._depends_on, position)
-        if self._session.request.acks is not None and position > before:
+        if position > self._depends_on:  # noqa: PLR1730 - HOT: max() takes five times as long
+            self._depends_on = position
+        if position > before and self._session.request.acks is not None:
             self._acked = position
 
     def _note_position(self, position: int) -> None:
         """Update `position` as soon as a reply is made, before other clients' writes commit."""
-        self.position = max(self.position, position or self._committer.positions.committed)
+        position = position or self._committer.positions.committed
+        if position > self.position:  # noqa: PLR1730 - HOT, as above
+            self.position = position
         self._forwarded_at = ""
 
     def _note_deferred(self, later: Deferred, reply: Reply) -> None:
         self._note_position(later.reply_position)
 
     def _begin_wait(self) -> None:
+        committer, position = self._committer, self._depends_on
         # A missed ack level is reported only to waits for that exact position, so add such a wait.
-        if 0 < self._acked < self._depends_on:
-            self.commits.append(self._committer.wait(self._acked))
+        if 0 < self._acked < position:
+            self.commits.append(committer.wait(self._acked))
         self._acked = 0
-        self.commits.append(self._committer.wait(self._depends_on))
+        # HOT: most reads wait for nothing, and need no future.
+        if position > committer.positions.committed or committer.heartbeat_to_wait_for():
+            self.commits.append(committer.wait(position))
         # Later waits must not include this position: a rollback may discard it, and a new wait for
         # it would then not end.
         self._depends_on = 0
@@ -381,15 +402,24 @@ class Calls:
         """
         node = self._node
         current = node.users.get(user.name)
-        if current is None or not current.is_on or _has_lost_login(current, user):
+        if current is None or not current.is_on or (
+            current is not user and _has_lost_login(current, user)
+        ):
             raise _unauthorized("the user was removed, changed or turned off")
-        session = node.open_session(peer_address, local_address, _no_push, lambda: None)
+        session = node.open_session(peer_address, local_address, _no_push, _no_close)
         call = Call(
-            node, self._committer, session, client, ack_headers.acks, self._forwarder, headers
+            node,
+            self._committer,
+            session,
+            client,
+            ack_headers.acks,
+            self._forwarder,
+            headers,
+            is_connected or session.is_connected,
         )
         session.close = call.end
-        session.is_connected = partial(call.check_client, is_connected or session.is_connected)
-        node.logins.accept(session, current)
+        session.is_connected = call.check_client
+        session.log_in(current)
         session.lib_name = OWN_CLIENT
         # Use RESP3, so that replies keep their types, such as maps and doubles.
         session.set_protocol(3)
@@ -485,7 +515,7 @@ class Calls:
     @contextmanager
     def _session(self, peer_address: str, local_address: str) -> Iterator[Session]:
         """Open a temporary session, only so that ACL LOG can describe a refused client."""
-        session = self._node.open_session(peer_address, local_address, _no_push, lambda: None)
+        session = self._node.open_session(peer_address, local_address, _no_push, _no_close)
         try:
             yield session
         finally:
@@ -501,7 +531,8 @@ class Calls:
                 await call.commits.pop()
         except OutcomeUnknown as error:
             raise Refused(500, "outcome_unknown", str(error)) from None
-        self.raise_for(reply)
+        if type(reply) is ErrorReply:
+            raise self.refusal_of(reply)
 
     async def wait_for_position(
         self,
@@ -684,3 +715,7 @@ def _reply_of(deferred: Deferred) -> asyncio.Future[Reply]:
 
 def _no_push(reply: Reply, position: int) -> None:
     """Nothing is pushed: no request subscribes."""
+
+
+def _no_close() -> None:
+    """A session without a Call has nothing to end."""

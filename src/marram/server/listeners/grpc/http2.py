@@ -92,6 +92,8 @@ _LIMITS: Final = ngh2.Configuration(
     max_inbound_header_list_size=64 << 10,
     max_inbound_header_count=2048,
 )
+# Every client takes a frame of this length, so a shorter response is sent in one turn anyway.
+_FRAME_BYTES: Final = 16 << 10
 # By default libnghttp2 sends all of the oldest response first (RFC 9218).
 _IN_TURNS: Final = ngh2.Priority(incremental=True)
 # libnghttp2 refuses these requests itself, and can't tell their clients why. So the log does.
@@ -204,6 +206,17 @@ class Stream:
         except ngh2.NGH2Error:
             # The stream is closed already, and the event for that is still to be handled.
             return False
+
+    def send_whole(self, head: Headers, prefix: bytes, body: bytes, trailers: Headers) -> None:
+        """Send a whole response, whose bytes are `prefix` and `body`."""
+        h2, number = self._h2, self.number
+        self.has_head = True
+        if len(prefix) + len(body) > _FRAME_BYTES:
+            h2.set_stream_priority(number, _IN_TURNS, ignore_client_signal=True)
+        h2.send_response(number, head)
+        h2.send_data(number, prefix)
+        h2.send_data(number, body)
+        self.finish(head, trailers)
 
     def send_head(self, headers: Headers) -> None:
         """Begin the response."""
@@ -567,7 +580,7 @@ class Connection(asyncio.Protocol):
         if data:
             self._transport.write(data)
         self._handle_events()
-        for number in list(self.draining):
+        for number in list(self.draining) if self.draining else ():
             if self.h2.queued_body_size(number) <= _QUEUE_BYTES:
                 future = self.draining.pop(number)
                 if not future.done():

@@ -71,7 +71,7 @@ class KeyValues:
         self._max_key_bytes = config.max_key_bytes
         self._max_value_bytes = config.max_value_bytes
 
-    async def Get(self, rpc: Rpc) -> None:
+    async def Get(self, rpc: Rpc) -> messages.GetReply:
         """Return the value of a key, and its deadline."""
         request = await rpc.receive(messages.GetRequest.FromString)
         with await self._open(rpc, at_least=request.at_least) as call:
@@ -103,15 +103,14 @@ class KeyValues:
             await self._calls.wait_committed(call, value)
             # The user's ACL may allow GET but deny PEXPIRETIME.
             self._calls.raise_for(deadline_ms)
-        reply = messages.GetReply(
+        return messages.GetReply(
             found=value is not None,
             value=value or b"",
             deadline_ms=max(0, deadline_ms),
             position=call.position_text(),
         )
-        rpc.send(reply)
 
-    async def Put(self, rpc: Rpc) -> None:
+    async def Put(self, rpc: Rpc) -> messages.WriteReply:
         """Store a value."""
         request = await rpc.receive(messages.PutRequest.FromString)
         with await self._open(rpc, writes=True) as call:
@@ -119,16 +118,16 @@ class KeyValues:
             ttl = [] if put.ttl_ms is None else [b"PX", b"%d" % put.ttl_ms]
             (reply,) = await call.execute([b"SET", put.key, put.value, *ttl], key=put.key)
             await self._calls.wait_committed(call, reply)
-        rpc.send(messages.WriteReply(position=call.position_text()))
+        return messages.WriteReply(position=call.position_text())
 
-    async def Delete(self, rpc: Rpc) -> None:
+    async def Delete(self, rpc: Rpc) -> messages.WriteReply:
         """Delete a key, if it exists."""
         request = await rpc.receive(messages.DeleteRequest.FromString)
         with await self._open(rpc, writes=True) as call:
             key = self._key(request.key)
             (count,) = await call.execute([b"DEL", key], key=key)
             await self._calls.wait_committed(call, count)
-        rpc.send(messages.WriteReply(position=call.position_text(), existed=bool(count)))
+        return messages.WriteReply(position=call.position_text(), existed=bool(count))
 
     async def Scan(self, rpc: Rpc) -> None:
         """Stream the keys and values of a range, from a consistent snapshot."""

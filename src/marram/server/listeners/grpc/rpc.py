@@ -1,8 +1,12 @@
 """One call from its headers to its status (Rpc), and the limits on all of them (RunningRpcs).
 
-A method's handler is a coroutine. It gets its Rpc, reads the request from it, and sends replies.
-If it returns, the status is OK; Refused and Failure become their status. It is started when the
-first message is complete, and cancelled at the deadline, by the client, or with the connection.
+A method's handler is a coroutine. It gets its Rpc, and reads the request from it. It returns its
+one reply, or sends a stream of them. If it returns, the status is OK; Refused and Failure become
+their status. It is started when the first message is complete, and cancelled at the deadline, by
+the client, or with the connection.
+
+A handler runs without an asyncio task, which would cost a short call a tenth of its time. It may
+await any future, but asyncio.timeout() and TaskGroup need a task of their own.
 
 The login is checked at the headers, so a client without one can make the server keep little:
 
@@ -26,9 +30,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict, deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from enum import Enum, auto
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
 from google.protobuf.message import DecodeError
@@ -93,8 +97,12 @@ class Method(NamedTuple):
     """A method of a service. name: "package.Service/Method"."""
 
     name: str
-    handle: Callable[[Rpc], Awaitable[None]]
+    handle: Callable[[Rpc], Coroutine[Any, None, Message | None]]
     access: Access
+
+
+class _NoMessage(Failure):
+    """The request has ended, and all its messages have been read."""
 
 
 class Rpc(Stream):
@@ -113,21 +121,16 @@ class Rpc(Stream):
         self._decoder: wire.MessageDecoder | None = None  # None if the request's bytes are ignored
         self._is_started = False
         self._is_long = False  # the request needs room
-        self._task: asyncio.Task[None] | None = None  # while the handler runs
+        self._handler: Coroutine[Any, None, Message | None] | None = None  # while it runs
+        self._awaited: asyncio.Future[object] | None = None  # what the handler waits for
+        self._must_cancel = False  # the handler's next step raises CancelledError
         self._timer: asyncio.TimerHandle | None = None
-        self._more: asyncio.Future[None] | None = None  # what receive_next() waits for
+        self._more: asyncio.Future[None] | None = None  # what receive() waits for
 
     # -- for handlers ------------------------------------------------------------------------------
 
-    async def receive(self, parse: Callable[[bytes], T]) -> T:
-        """Return the request of a method that takes exactly one. Raises Failure."""
-        request = await self.receive_next(parse, is_last=True)
-        if request is None:
-            raise Failure(Status.UNIMPLEMENTED, "the request must have a message")
-        return request
-
-    async def receive_next(self, parse: Callable[[bytes], T], *, is_last: bool = False) -> T | None:
-        """Return the next message; None after the last. Raises Failure.
+    async def receive(self, parse: Callable[[bytes], T], *, is_last: bool = True) -> T:
+        """Return the request's next message, which it must have. Raises Failure.
 
         is_last: ignore all that follows this message.
         """
@@ -136,7 +139,7 @@ class Rpc(Stream):
         while (taken := decoder.take()) is None:
             if self.has_request_ended:
                 if decoder.is_empty:
-                    return None
+                    raise _NoMessage(Status.UNIMPLEMENTED, "the request must have a message")
                 raise Failure(Status.INTERNAL, "the request ends within a message")
             self._more = self.connection.loop.create_future()
             await self._more
@@ -147,6 +150,13 @@ class Rpc(Stream):
             return parse(await self._inflate(decoder, data) if is_compressed else data)
         except DecodeError as error:
             raise Failure(Status.INTERNAL, f"the message is malformed: {error}") from None
+
+    async def receive_next(self, parse: Callable[[bytes], T]) -> T | None:
+        """Return the next of a stream of messages; None after the last. Raises Failure."""
+        try:
+            return await self.receive(parse, is_last=False)
+        except _NoMessage:
+            return None
 
     @property
     def short_bytes(self) -> int:
@@ -171,7 +181,7 @@ class Rpc(Stream):
         self.send_head(wire.HEAD + wire.encode_metadata(metadata))
 
     def send(self, reply: Message) -> None:
-        """Queue a reply. A handler that streams awaits drain() after each."""
+        """Queue a reply of a stream. The handler awaits drain() after each."""
         if not self.has_head:
             self.send_head(wire.HEAD)
         data = reply.SerializeToString()
@@ -223,31 +233,17 @@ class Rpc(Stream):
         self._decoder = None
         if self._timer is not None:
             self._timer.cancel()
-        if self._task is not None:
-            self._task.cancel()
+        # A future that is done can't be cancelled, but it has scheduled the next step.
+        if self._handler is not None and (self._awaited is None or not self._awaited.cancel()):
+            self._must_cancel = True
         self._running.remove(self)
 
     # -- for RunningRpcs ---------------------------------------------------------------------------
 
-    async def run(self) -> None:
-        """Run the handler and send the status, unless the call has ended before its turn."""
-        self._running.start_next()
-        if self.is_finished:
-            return
-        # HOT: pass the loop, or Python 3.11 makes a system call, getpid(), to find it.
-        self._task = asyncio.current_task(self.connection.loop)
-        try:
-            await self.method.handle(self)
-        except Exception as error:
-            self._fail(error)
-        else:
-            # Send the headers separately from the trailers, or the client would see no initial
-            # metadata.
-            if not self.has_head:
-                self.send_head(wire.HEAD)
-            self.finish(wire.HEAD, wire.SUCCESS)
-        finally:
-            self._task = self._decoder = None
+    def begin(self) -> None:
+        """Run the handler, until it ends or has to wait."""
+        self._handler = self.method.handle(self)
+        self._step()
 
     def abort(self, failure: Failure) -> None:
         """End the call now. If its client is not taking the replies, it gets a reset instead."""
@@ -267,6 +263,50 @@ class Rpc(Stream):
     def _start(self) -> None:
         self._is_started = True
         self._running.start(self)
+
+    def _step(self, _: object = None) -> None:
+        """Run the handler up to its next wait, as a task would. At its end, send the status."""
+        handler, self._awaited = self._handler, None
+        assert handler is not None
+        try:
+            if self._must_cancel:
+                self._must_cancel = False
+                awaited = handler.throw(asyncio.CancelledError())
+            else:
+                awaited = handler.send(None)
+        except StopIteration as end:
+            self._succeed(end.value)
+        except asyncio.CancelledError:
+            pass
+        except Exception as error:
+            self._fail(error)
+        else:
+            if awaited is None:
+                # This is asyncio.sleep(0).
+                self.connection.loop.call_soon(self._step)
+                return
+            # A future sets this flag when it is awaited, and expects its task to clear it.
+            awaited._asyncio_future_blocking = False
+            awaited.add_done_callback(self._step)
+            self._awaited = awaited
+            # The handler's own step may have closed the call.
+            if self._must_cancel and awaited.cancel():
+                self._must_cancel = False
+            return
+        self._handler = self._decoder = None
+
+    def _succeed(self, reply: Message | None) -> None:
+        if self.is_finished:
+            return
+        if reply is not None:
+            data = reply.SerializeToString()
+            self.send_whole(wire.HEAD, wire.prefix_of(data), data, wire.SUCCESS)
+            return
+        # Send the headers separately from the trailers, or the client would see no initial
+        # metadata.
+        if not self.has_head:
+            self.send_head(wire.HEAD)
+        self.finish(wire.HEAD, wire.SUCCESS)
 
     def _expire(self) -> None:
         self.abort(Failure(Status.DEADLINE_EXCEEDED, "Deadline Exceeded"))
@@ -318,15 +358,16 @@ class RunningRpcs:
         # These two ordered sets hold the calls without a login, the oldest first.
         self._anonymous: OrderedDict[Rpc, None] = OrderedDict()
         self._anonymous_reflections: OrderedDict[Rpc, None] = OrderedDict()
-        self._starting = 0  # tasks that were created, and have not begun
-        self._waiting: deque[Rpc] = deque()  # calls that are ready, and have no task yet
+        self._waiting: deque[Rpc] = deque()  # calls that are ready, and have not begun
+        self._will_begin = False  # _begin_some() is scheduled
 
     def admit(self, rpc: Rpc, request: wire.Request) -> None:
         """Find the call's method and user, and count it. Raises Failure or Refused."""
         if (method := self._methods.get(request.path)) is None:
             path = request.path.decode(errors="replace")
             raise Failure(Status.UNIMPLEMENTED, f"this server has no method {path}")
-        self.requests[method.name] = self.requests.get(method.name, 0) + 1
+        name = method.name
+        self.requests[name] = self.requests.get(name, 0) + 1
         connection, logins = rpc.connection, request.metadata.get("authorization")
         login = logins[0] if logins else None
         if method.access is Access.LOGIN:
@@ -354,24 +395,29 @@ class RunningRpcs:
 
     def start(self, rpc: Rpc) -> None:
         """Have the call's handler run: in the next turn, or later if that turn is full."""
-        if self._starting < _STARTS_A_TURN:
-            self._starting += 1
-            rpc.connection.loop.create_task(rpc.run())
-        else:
-            self._waiting.append(rpc)
-
-    def start_next(self) -> None:
-        """A call's task has begun, so a waiting call can have its place in the next turn."""
-        self._starting -= 1
-        while self._waiting and self._starting < _STARTS_A_TURN:
-            if not (rpc := self._waiting.popleft()).is_finished:
-                self.start(rpc)
+        self._waiting.append(rpc)
+        if not self._will_begin:
+            self._will_begin = True
+            rpc.connection.loop.call_soon(self._begin_some)
 
     def end_standard_calls(self, error: Exception) -> None:
         """End all calls of health and reflection, which clients may keep open for ever."""
         failure = failure_of(error)
         for rpc in [each for each in self._all if each.method.access is not Access.LOGIN]:
             rpc.abort(failure)
+
+    def _begin_some(self) -> None:
+        """Begin this turn's share of the waiting calls, but none that has ended meanwhile."""
+        waiting, left = self._waiting, _STARTS_A_TURN
+        try:
+            while waiting and left:
+                if not (rpc := waiting.popleft()).is_finished:
+                    left -= 1
+                    rpc.begin()
+        finally:
+            self._will_begin = bool(waiting)
+            if waiting:
+                waiting[0].connection.loop.call_soon(self._begin_some)
 
     def _make_room(self) -> None:
         """End the oldest call of a connection without a login. Raises Failure if there is none."""

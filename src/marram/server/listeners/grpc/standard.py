@@ -14,7 +14,7 @@ from typing import Final
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
-from marram.server.listeners.grpc.rpc import Access, Method, Rpc
+from marram.server.listeners.grpc.rpc import Access, Message, Method, Rpc
 from marram.server.listeners.grpc.wire import Failure, Status
 
 HEALTH: Final[str] = health_pb2.DESCRIPTOR.services_by_name["Health"].full_name
@@ -41,10 +41,11 @@ class Health:
             self._changed.set()
             self._changed = asyncio.Event()
 
-    async def _check(self, rpc: Rpc) -> None:
+    async def _check(self, rpc: Rpc) -> Message:
         if not await self._is_known(rpc):
             raise Failure(Status.NOT_FOUND, "this server has no such service")
-        rpc.send(_Reply(status=self._status))
+        reply: Message = _Reply(status=self._status)
+        return reply
 
     async def _watch(self, rpc: Rpc) -> None:
         is_known, sent = await self._is_known(rpc), None

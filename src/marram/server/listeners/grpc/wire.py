@@ -17,9 +17,11 @@ from __future__ import annotations
 import re
 import struct
 import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, NamedTuple
+from itertools import chain
+from typing import Final
 from urllib.parse import quote_from_bytes
 
 from marram.errors import Error
@@ -114,7 +116,8 @@ class MetadataTooLarge(Failure):
         super().__init__(Status.RESOURCE_EXHAUSTED, text)
 
 
-class Request(NamedTuple):
+@dataclass(slots=True)
+class Request:
     """A request's headers.
 
     path: "/package.Service/Method". timeout_s: None without a deadline.
@@ -128,19 +131,17 @@ class Request(NamedTuple):
     metadata: dict[str, list[str]]
 
 
-def read_request(headers: Iterable[tuple[bytes, bytes]]) -> Request:
+def read_request(headers: Sequence[tuple[bytes, bytes]]) -> Request:
     """Parse a request's headers. Raises Failure."""
-    fields: dict[bytes, bytes] = {}
-    metadata: dict[str, list[str]] = {}
-    size = 0
-    for name, value in headers:
-        size += len(name) + len(value) + 32
-        if name == b"authorization" or name.startswith(b"x-marram-"):
-            metadata.setdefault(name.decode("latin-1"), []).append(value.decode("latin-1"))
-        else:
-            fields[name] = value
-    if size > METADATA_BYTES:
+    # HOT: most requests have no metadata for us, and then no loop in Python visits their headers.
+    fields, joined = dict(headers), b"".join(chain.from_iterable(headers))
+    if (size := len(joined) + 32 * len(headers)) > METADATA_BYTES:
         raise MetadataTooLarge(size)
+    metadata: dict[str, list[str]] = {}
+    if b"authorization" in fields or joined.find(b"x-marram-") >= 0:
+        for name, value in headers:
+            if name == b"authorization" or name[:9] == b"x-marram-":
+                metadata.setdefault(name.decode("latin-1"), []).append(value.decode("latin-1"))
     content_type = fields.get(b"content-type", b"")
     if content_type != b"application/grpc" and not _CONTENT_TYPE.match(content_type):
         text = "this port serves gRPC: the content-type must be application/grpc"
@@ -220,12 +221,13 @@ class MessageDecoder:
     announced_bytes: the length of the message at the front, once its prefix has arrived.
     """
 
-    __slots__ = ("_buffer", "_encoding", "_max_bytes", "announced_bytes")
+    __slots__ = ("_buffer", "_encoding", "_end", "_max_bytes", "announced_bytes")
 
     def __init__(self, max_bytes: int, encoding: bytes) -> None:
         self._max_bytes = max_bytes
         self._encoding = encoding
         self._buffer = bytearray()
+        self._end = 0  # where feed() has found the first message to end, or 0
         self.announced_bytes = 0
 
     @property
@@ -236,19 +238,20 @@ class MessageDecoder:
     def feed(self, data: bytes) -> bool:
         """Add bytes, and return whether a message is complete. Raises Failure."""
         self._buffer += data
-        has_message = self._end_of_message() > 0
+        self._end = self._end_of_message()
         if len(self._buffer) > self._max_bytes + _BACKLOG_BYTES:
             text = "too many messages wait to be read; receive the replies before sending more"
             raise Failure(Status.RESOURCE_EXHAUSTED, text)
-        return has_message
+        return self._end > 0
 
     def take(self) -> tuple[bytes, bool] | None:
         """Remove the next message, and return (its bytes, whether they are compressed).
 
         Returns None if it is not complete. Raises Failure.
         """
-        if not (end := self._end_of_message()):
+        if not (end := self._end or self._end_of_message()):
             return None
+        self._end = 0
         taken = bytes(memoryview(self._buffer)[_PREFIX.size : end]), self._buffer[0] == 1
         del self._buffer[:end]
         return taken
