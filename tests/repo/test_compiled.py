@@ -28,9 +28,11 @@ SOURCE = Path(__file__).parents[2] / "src"
 
 # How each leaf was loaded, by a process that only imports them.
 _FILES = """
-import importlib, json, sys
+import importlib.util, json, sys
 from marram import compiled
-loaders = {type(importlib.import_module(name).__loader__).__name__ for name in compiled.MODULES}
+has_grpc = importlib.util.find_spec("ngh2") is not None
+names = [name for name in compiled.MODULES if has_grpc or ".listeners.grpc." not in name]
+loaders = {type(importlib.import_module(name).__loader__).__name__ for name in names}
 json.dump([compiled.state(), *loaders], sys.stdout)
 """
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -19,7 +20,7 @@ ngh2 = pytest.importorskip("ngh2", reason="ngh2 is not installed: pip install ma
 
 from marram.grpc import BatchRequest, Check, GetReply, GetRequest, PutRequest, WriteReply  # noqa: E402
 from marram.server.app import Server  # noqa: E402
-from marram.server.listeners.grpc import http2, rpc  # noqa: E402
+from marram.server.listeners.grpc import http2, key_values, rpc  # noqa: E402
 from marram.server.listeners.grpc.key_values import _SHORT_BATCH, KeyValues  # noqa: E402
 from marram.server.listeners.grpc.listener import GrpcListener  # noqa: E402
 from marram.server.listeners.grpc.wire import Status  # noqa: E402
@@ -329,15 +330,15 @@ def test_a_stop_sends_no_goaway_right_behind_the_settings(
     start: Start, past: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # One in a hundred of grpcio's clients would then repeat its call without end, and fill memory.
-    running, real_tick = start(), http2.Connection.tick
-    monkeypatch.setattr(http2.Connection, "tick", lambda _: None)
+    running = start()
+    monkeypatch.setattr(GrpcListener, "tick", lambda _: None)
     with connect(running) as client:
         client.fence()
         (connection,) = listener_of(running.server)._connections
         if past == "a call":
             client.call(h2.GET, message(KEY), LOGIN)
         elif past == "some seconds":
-            running.call(lambda _: [real_tick(connection) for _ in range(2)])
+            running.call(lambda _: [connection.tick() for _ in range(2)])
         running.call(Server.request_stop)
         client.wait(lambda: client.is_closed)
         assert (client.goaway is None) == (past == "nothing")
@@ -398,19 +399,27 @@ def test_long_steps_of_many_calls_wait_for_turns_that_have_time(
     start: Start, monkeypatch: pytest.MonkeyPatch, method: str
 ) -> None:
     # Hundreds of these steps in one turn would delay a leader's heartbeats, and depose it.
-    running, send = start(), rpc.Rpc.send
-    in_turn: list[rpc.Rpc] = []
+    running, send_all, operations = start(), key_values._send_all, KeyValues._operations
+    in_turn: list[None] = []
     counts: list[int] = []
     request = batch_of(_SHORT_BATCH + 1) if method == "Batch" else message(b"")
 
-    def count_and_send(call: rpc.Rpc, reply: rpc.Message) -> None:
-        if call.method.name.endswith(method):
-            in_turn.append(call)
-            counts.append(len(in_turn))
-            call.connection.loop.call_soon(in_turn.remove, call)
-        send(call, reply)
+    def count_step() -> None:
+        in_turn.append(None)
+        counts.append(len(in_turn))
+        asyncio.get_running_loop().call_soon(in_turn.pop)
 
-    monkeypatch.setattr(rpc.Rpc, "send", count_and_send)
+    async def count_and_send(call: rpc.Rpc, fields: list[Any], width: int) -> None:
+        if fields:
+            count_step()
+        await send_all(call, fields, width)
+
+    def count_and_convert(service: KeyValues, batch: Any) -> object:
+        count_step()
+        return operations(service, batch)
+
+    monkeypatch.setattr(key_values, "_send_all", count_and_send)
+    monkeypatch.setattr(KeyValues, "_operations", count_and_convert)
     with connect(running) as client:
         client.call(h2.PUT, put_of(b"k"), LOGIN)
         # From now on, no turn has time for more than one step.
@@ -529,7 +538,7 @@ def test_a_busy_connection_without_a_login_gets_goaway_during_a_call(start: Star
     with connect(running) as client:
         (connection,) = listener_of(running.server)._connections
         # Stop the clock, so that only the call can be the cause.
-        connection.tick = lambda: None
+        listener_of(running.server).tick = lambda: None
         running.call(lambda _: setattr(connection, "_age_s", 100))
         assert client.call(h2.HEALTH_CHECK, message(b"")).status == 0
         assert client.goaway.last_stream_id == 1

@@ -78,12 +78,6 @@ class Call:
     A feed that begins after it misses no later change.
     """
 
-    # HOT: only a forwarded request assigns these.
-    _forwarding: Forwarding | None = None
-    _forwarded_at = ""  # the position that a leader has reported
-    _work: asyncio.Task[object] | None = None  # what at_leaders() waits for
-    _next_look: asyncio.TimerHandle | None = None
-
     def __init__(
         self,
         node: Node,
@@ -119,6 +113,10 @@ class Call:
         self._is_connected = is_connected
         self._is_ended = False
         self._awaited: asyncio.Future[Reply] | None = None  # the reply of a deferred command
+        self._forwarding: Forwarding | None = None
+        self._forwarded_at = ""  # the position that a leader has reported
+        self._work: asyncio.Task[object] | None = None  # what at_leaders() waits for
+        self._next_look: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> Call:
         return self
@@ -175,7 +173,6 @@ class Call:
         node, session, committer = self._node, self._session, self._committer
         committer.note_client(self._client)
         node.begin_turn()
-        positions = committer.positions
         replies: list[Any] = []
         for args in commands:
             if may_yield and replies and self._is_turn_over(len(replies)):
@@ -184,21 +181,18 @@ class Call:
                 raise _half_done() if replies else _ended()
             if self._acks is not None:
                 session.modify_next(session.next_request._replace(acks=self._acks))
-            before = positions.last
+            before = committer.positions.last
             if at_once:
                 # Under the store's lock, commands do long work themselves and are not postponed.
                 with node.store.lock:
                     reply = node.execute(session, args)
             else:
                 reply = node.execute(session, args)
-            position = node.reply_position
-            # HOT: a read of committed data depends on nothing.
-            if position:
-                self._depend_on(position, before)
+            self._depend_on(node.reply_position, before)
             if type(reply) is Deferred:
                 reply = await self._wait_for(reply, before, is_first=not replies)
             else:
-                self._note_position(position)
+                self._note_position(node.reply_position)
             replies.append(reply)
         committer.wake_after_requests()
         self._begin_wait()
@@ -275,18 +269,16 @@ class Call:
             work.close()
             raise _ended()
         # The client's timeouts need a task, which a gRPC call lacks.
-        task = self._work = asyncio.get_running_loop().create_task(work)
+        self._work = asyncio.get_running_loop().create_task(work)
         if writes:
             self._look_later()
         try:
-            return await task
+            return await self._work
         except asyncio.CancelledError:
             if self._is_ended:
                 raise (_half_done() if writes else _ended()) from None
             raise
         finally:
-            # An error's traceback has this frame, and the task has that error: break the cycle.
-            del task
             self._work = None
             if self._next_look is not None:
                 self._next_look.cancel()
@@ -332,16 +324,13 @@ class Call:
 
     def _depend_on(self, position: int, before: int) -> None:
         """Record the position that a reply depends on. before: `last` before the command ran."""
-        if position > self._depends_on:  # noqa: PLR1730 - HOT: max() takes five times as long
-            self._depends_on = position
+        self._depends_on = max(self._depends_on, position)
         if position > before and self._session.request.acks is not None:
             self._acked = position
 
     def _note_position(self, position: int) -> None:
         """Update `position` as soon as a reply is made, before other clients' writes commit."""
-        position = position or self._committer.positions.committed
-        if position > self.position:  # noqa: PLR1730 - HOT, as above
-            self.position = position
+        self.position = max(self.position, position or self._committer.positions.committed)
         self._forwarded_at = ""
 
     def _note_deferred(self, later: Deferred, reply: Reply) -> None:
@@ -402,9 +391,7 @@ class Calls:
         """
         node = self._node
         current = node.users.get(user.name)
-        if current is None or not current.is_on or (
-            current is not user and _has_lost_login(current, user)
-        ):
+        if current is None or not current.is_on or _has_lost_login(current, user):
             raise _unauthorized("the user was removed, changed or turned off")
         session = node.open_session(peer_address, local_address, _no_push, _no_close)
         call = Call(
@@ -674,6 +661,8 @@ def _too_many_logins() -> Refused:
 
 def _has_lost_login(current: User, earlier: User) -> bool:
     """Whether a user has changed since user_of(), and no longer accepts the request's password."""
+    if current is earlier:
+        return False
     return may_be_namesake(current, earlier) and {*earlier.passwords}.isdisjoint(current.passwords)
 
 

@@ -22,6 +22,8 @@ with useless streams. It also gets GOAWAY after handshake_timeout_s, whatever it
 client moves to a new connection. The streams that are still open _GRACE_S later must give way.
 
 Not here: what the headers and bytes mean (wire.py, rpc.py). No other module imports ngh2.
+HOT: benchmarks/parts/protocols.py. Compiled with their types, this module, rpc.py, wire.py and
+calls.py save a fifth of a short call's time.
 Threading: the event loop's thread.
 """
 
@@ -279,8 +281,8 @@ class Stream:
         self.connection.flush_soon()
 
 
-class Connection(asyncio.Protocol):
-    """One client's connection.
+class Connection:
+    """One client's connection. It is an asyncio.Protocol, which a compiled class can't subclass.
 
     ends: the client's address and the local one.
     requests, inflated, replies: the room for long requests as they arrive, for those that were
@@ -357,6 +359,10 @@ class Connection(asyncio.Protocol):
             if room.stuck_s > _STUCK_S:
                 self._end_stuck_streams(room)
 
+    def addresses(self) -> tuple[str, str]:
+        """Return `ends`, for the checks of a login."""
+        return self.ends
+
     def count_offence(self) -> None:
         """Count a request that has cost work for nothing, unless the connection has a login."""
         if not self.has_login:
@@ -417,6 +423,9 @@ class Connection(asyncio.Protocol):
         else:
             self._backlog.add(self._parse)
             self._pace_reading()
+
+    def eof_received(self) -> None:
+        """See asyncio.Protocol."""
 
     def pause_writing(self) -> None:
         """See asyncio.Protocol."""
@@ -536,8 +545,9 @@ class Connection(asyncio.Protocol):
     def _log(self, name: str, reason: str) -> None:
         logs.event(_logger, logging.WARNING, name, client=self.ends[0], reason=reason)
 
-    def _deliver(self, number: int, data: bytes, *, is_last: bool) -> None:
-        if (stream := self._streams.get(number)) is not None:
+    def _deliver(self, number: int, data: bytes, is_last: bool) -> None:
+        stream = self._streams.get(number)
+        if stream is not None:
             stream.has_request_ended = is_last
             if self.requests.shares:
                 self.requests.note_progress(number)
@@ -580,7 +590,7 @@ class Connection(asyncio.Protocol):
         if data:
             self._transport.write(data)
         self._handle_events()
-        for number in list(self.draining) if self.draining else ():
+        for number in list(self.draining):
             if self.h2.queued_body_size(number) <= _QUEUE_BYTES:
                 future = self.draining.pop(number)
                 if not future.done():
@@ -613,7 +623,8 @@ class Connection(asyncio.Protocol):
 
     def _close_stream(self, number: int) -> None:
         # libnghttp2 also reports the streams whose headers it has refused itself.
-        if (stream := self._streams.pop(number, None)) is not None:
+        stream = self._streams.pop(number, None)
+        if stream is not None:
             stream.is_finished = True
             self.draining.pop(number, None)
             self.answered_early.discard(stream)

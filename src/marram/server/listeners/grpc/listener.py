@@ -16,7 +16,7 @@ import asyncio
 import socket
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from marram.server.listeners.calls import Calls
 from marram.server.listeners.connection import ConnectionRegistry
@@ -102,7 +102,8 @@ class GrpcListener:
                     connection.abort()
 
     def _protocol(self) -> asyncio.Protocol:
-        connection = Connection(self, self._backlog, self._config)
+        # A compiled class can't subclass asyncio.Protocol.
+        connection = cast(asyncio.Protocol, Connection(self, self._backlog, self._config))
         return connection if self._tls is None else TlsTransport(self._tls.http2, connection)
 
     def _evict_anonymous(self) -> bool:

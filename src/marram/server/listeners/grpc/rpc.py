@@ -5,8 +5,8 @@ one reply, or sends a stream of them. If it returns, the status is OK; Refused a
 their status. It is started when the first message is complete, and cancelled at the deadline, by
 the client, or with the connection.
 
-A handler runs without an asyncio task, which would cost a short call a tenth of its time. It may
-await any future, but asyncio.timeout() and TaskGroup need a task of their own.
+A handler runs without an asyncio task, which would cost a short call a twentieth of its time. It
+may await any future, but asyncio.timeout() and TaskGroup need a task of their own.
 
 The login is checked at the headers, so a client without one can make the server keep little:
 
@@ -114,7 +114,7 @@ class Rpc(Stream):
     method: Method  # set once the call is admitted
 
     def __init__(self, connection: Connection, number: int, running: RunningRpcs) -> None:
-        super().__init__(connection, number)
+        Stream.__init__(self, connection, number)
         self.user: User | None = None
         self.metadata: dict[str, list[str]] = {}
         self._running = running
@@ -366,14 +366,13 @@ class RunningRpcs:
         if (method := self._methods.get(request.path)) is None:
             path = request.path.decode(errors="replace")
             raise Failure(Status.UNIMPLEMENTED, f"this server has no method {path}")
-        name = method.name
-        self.requests[name] = self.requests.get(name, 0) + 1
+        self.requests[method.name] = self.requests.get(method.name, 0) + 1
         connection, logins = rpc.connection, request.metadata.get("authorization")
         login = logins[0] if logins else None
         if method.access is Access.LOGIN:
-            rpc.user = self._calls.log_in(login, lambda: connection.ends)
+            rpc.user = self._calls.log_in(login, connection.addresses)
         else:
-            rpc.user = self._calls.user_of(login, lambda: connection.ends)
+            rpc.user = self._calls.user_of(login, connection.addresses)
         rpc.method = method
         connection.has_login |= rpc.user is not None
         if len(self._all) >= self.config.maxclients:
@@ -411,7 +410,8 @@ class RunningRpcs:
         waiting, left = self._waiting, _STARTS_A_TURN
         try:
             while waiting and left:
-                if not (rpc := waiting.popleft()).is_finished:
+                rpc = waiting.popleft()
+                if not rpc.is_finished:
                     left -= 1
                     rpc.begin()
         finally:

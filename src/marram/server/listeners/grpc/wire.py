@@ -18,9 +18,7 @@ import re
 import struct
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from enum import IntEnum
-from itertools import chain
 from typing import Final
 from urllib.parse import quote_from_bytes
 
@@ -116,7 +114,6 @@ class MetadataTooLarge(Failure):
         super().__init__(Status.RESOURCE_EXHAUSTED, text)
 
 
-@dataclass(slots=True)
 class Request:
     """A request's headers.
 
@@ -125,36 +122,44 @@ class Request:
     metadata: the values of `authorization`, and of the names that begin with "x-marram-".
     """
 
-    path: bytes
-    timeout_s: float | None
-    encoding: bytes
-    metadata: dict[str, list[str]]
+    __slots__ = ("encoding", "metadata", "path", "timeout_s")
+
+    def __init__(self) -> None:
+        self.path = b""
+        self.timeout_s: float | None = None
+        self.encoding = b"identity"
+        self.metadata: dict[str, list[str]] = {}
 
 
 def read_request(headers: Sequence[tuple[bytes, bytes]]) -> Request:
     """Parse a request's headers. Raises Failure."""
-    # HOT: most requests have no metadata for us, and then no loop in Python visits their headers.
-    fields, joined = dict(headers), b"".join(chain.from_iterable(headers))
-    if (size := len(joined) + 32 * len(headers)) > METADATA_BYTES:
+    request, size = Request(), 0
+    content_type, method, timeout = b"", b"", None
+    for name, value in headers:
+        size += len(name) + len(value) + 32
+        if name == b":path":
+            request.path = value
+        elif name == b":method":
+            method = value
+        elif name == b"content-type":
+            content_type = value
+        elif name == b"grpc-timeout":
+            timeout = value
+        elif name == b"grpc-encoding":
+            request.encoding = value
+        elif name == b"authorization" or name.startswith(b"x-marram-"):
+            values = request.metadata.setdefault(name.decode("latin-1"), [])
+            values.append(value.decode("latin-1"))
+    if size > METADATA_BYTES:
         raise MetadataTooLarge(size)
-    metadata: dict[str, list[str]] = {}
-    if b"authorization" in fields or joined.find(b"x-marram-") >= 0:
-        for name, value in headers:
-            if name == b"authorization" or name[:9] == b"x-marram-":
-                metadata.setdefault(name.decode("latin-1"), []).append(value.decode("latin-1"))
-    content_type = fields.get(b"content-type", b"")
     if content_type != b"application/grpc" and not _CONTENT_TYPE.match(content_type):
         text = "this port serves gRPC: the content-type must be application/grpc"
         raise Failure(Status.INTERNAL, text, http_status=415)
-    if fields.get(b":method") != b"POST":
+    if method != b"POST":
         raise Failure(Status.INTERNAL, "the HTTP method must be POST", http_status=405)
-    timeout = fields.get(b"grpc-timeout")
-    return Request(
-        fields.get(b":path", b""),
-        None if timeout is None else _read_timeout_s(timeout),
-        fields.get(b"grpc-encoding", b"identity"),
-        metadata,
-    )
+    if timeout is not None:
+        request.timeout_s = _read_timeout_s(timeout)
+    return request
 
 
 def _read_timeout_s(text: bytes) -> float:

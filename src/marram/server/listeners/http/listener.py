@@ -212,7 +212,7 @@ class _Connection(HttpToolsProtocol):
             RESPOND: self.respond,
         }
         self._waited_s = 0
-        # The client has been silent for this many ticks since its last response; None if it has not.
+        # Seconds since the last response; None if the client has sent anything since.
         self._idle_s: int | None = None
         # This many bytes of responses were unsent a second ago.
         self._unsent_before = 0
