@@ -19,7 +19,7 @@ and afterwards their position counts as committed.
 
 Not here: parsing headers (ack_headers.py), reaching the leaders (forward.py), and the form of a
 response (http/, grpc/).
-Threading: the event loop's thread. A request is a coroutine.
+Threading: the event loop's thread. A request is a coroutine, and need not have a task.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ _NO_LOGIN_NEEDED: Final = (
 _UNTIMED_COMMANDS: Final = 16
 # The errors with which a node refuses a command that another node would run.
 _REDIRECTIONS: Final = ("MOVED ", "TRYAGAIN ")
-# A forwarded write checks this often that its client is still connected.
+# A forwarded write of HTTP checks this often that its client is still connected.
 _LOOK_S: Final = 0.25
 
 
@@ -87,11 +87,12 @@ class Call:
         acks: AckRequest | None,
         forwarder: Forwarder | None,
         headers: HeaderValues,
-        is_connected: Callable[[], bool],
+        is_connected: Callable[[], bool] | None,
     ) -> None:
         """client: identifies the request's connection. acks: applies to each of its writes.
 
         forwarder: None outside a cluster. headers: they have the password, for forwarding.
+        is_connected: None if the listener cancels the request of a client that has left.
         """
         self.position: int = 0
         # This is True once a command was deferred, so that other clients could run in between.
@@ -149,7 +150,7 @@ class Call:
         The node skips the waiting command of a client that has left, and relies on the listener to
         end its session. But uvicorn never cancels a request.
         """
-        if not self._is_connected():
+        if self._is_connected is not None and not self._is_connected():
             self.end()
         return not self._is_ended
 
@@ -270,7 +271,7 @@ class Call:
             raise _ended()
         # The client's timeouts need a task, which a gRPC call lacks.
         self._work = asyncio.get_running_loop().create_task(work)
-        if writes:
+        if writes and self._is_connected is not None:
             self._look_later()
         try:
             return await self._work
@@ -402,7 +403,7 @@ class Calls:
             ack_headers.acks,
             self._forwarder,
             headers,
-            is_connected or session.is_connected,
+            is_connected,
         )
         session.close = call.end
         session.is_connected = call.check_client

@@ -48,7 +48,9 @@ ENCODING_PARAMETER: Final = query_parameter(
 )
 """Declares what read_encoding() parses."""
 
+# HOT: `in` finds a number in bytes several times as fast as it finds bytes.
 _PERCENT: Final = ord("%")
+_SLASH: Final = ord("/")
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _FORWARD: Final = b"f"
 _BACKWARD: Final = b"b"
@@ -130,7 +132,7 @@ def read_key(request: Request, limits: Limits) -> bytes:
     """Return the key in the path /v1/kv/{key}. Raises Refused."""
     path: bytes = request.scope["raw_path"]
     segment = path[len(KV_PREFIX) :]
-    if b"/" in segment:
+    if _SLASH in segment:
         raise bad_request("a key must be one path segment; write / in a key as %2F")
     try:
         return check_key(_decode(segment), limits.max_key_bytes)
