@@ -216,12 +216,12 @@ def test_a_half_closed_client_may_write_after_a_position_of_an_earlier_epoch(
 def test_a_waiting_call_of_grpc_ends_with_its_connection(tmp_path: Path, what: str) -> None:
     pytest.importorskip("ngh2", reason="ngh2 is not installed: pip install marram[grpc]")
     from tests.server import http2_client as h2
-    from tests.server.test_grpc_http2 import connect, listener_of, put_of
+    from tests.server.test_grpc_http2 import connect, put_of
 
     with waiting_for(what, tmp_path, grpc_port=0) as waiting:
         with connect(waiting.running) as client:
             client.start(h2.PUT, put_of(b"k"), waiting.headers)
-            calls = listener_of(waiting.running.server)._rpcs._all
+            calls = waiting.running.server._request_listeners[-1]._rpcs._all
             (call,) = until(lambda: list(calls), "the call to arrive")
             until(lambda: call._awaited, "the call to wait")
         until(lambda: call._handler is None, "the call to end")

@@ -250,6 +250,51 @@ def test_the_server_ends_a_call_at_its_deadline_in_every_state(start: Start) -> 
         assert unread.reset == ngh2.ErrorCode.CANCEL or unread.status == Status.DEADLINE_EXCEEDED
 
 
+def test_a_short_call_needs_no_task(start: Start) -> None:
+    running, tasks = start(), []
+
+    def make_task(loop: Any, work: Any, **options: Any) -> asyncio.Task[Any]:
+        tasks.append(work)
+        return asyncio.Task(work, loop=loop, **options)
+
+    with connect(running) as client:
+        running.call(lambda _: asyncio.get_running_loop().set_task_factory(make_task))
+        assert client.call(h2.PUT, put_of(b"k"), LOGIN).status == 0
+        assert client.call(h2.GET, message(KEY), LOGIN).status == 0
+        assert not tasks
+
+
+@pytest.mark.parametrize("is_woken", [False, True])
+def test_a_handler_goes_no_further_once_its_call_is_closed(
+    start: Start, monkeypatch: pytest.MonkeyPatch, is_woken: bool
+) -> None:
+    """is_woken: what it waits for is done already, so that this can't be cancelled."""
+    futures: list[asyncio.Future[None]] = []
+    ends: list[type[BaseException] | None] = []
+
+    async def wait(*_: object, **__: object) -> None:
+        futures.append(asyncio.get_running_loop().create_future())
+        try:
+            await futures[0]
+        finally:
+            ends.append(sys.exc_info()[0])
+
+    def close(server: Server) -> None:
+        if is_woken:
+            futures[0].set_result(None)
+        (connection,) = listener_of(server)._connections
+        connection.abort()
+
+    monkeypatch.setattr(KeyValues, "_open", wait)
+    running = start()
+    with connect(running) as client:
+        client.start(h2.PUT, put_of(b"k"), LOGIN)
+        client.fence()
+        until(lambda: futures, "the handler to wait")
+        running.call(close)
+        assert until(lambda: ends, "the handler to end") == [asyncio.CancelledError]
+
+
 def test_a_fault_in_a_handler_is_logged_and_ends_only_its_call(
     start: Start, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

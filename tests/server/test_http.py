@@ -18,6 +18,7 @@ from unittest.mock import Mock
 import pytest
 
 from marram.foundation.protocol.replies import OK
+from marram.server.listeners.http.replies import JsonResponse
 from tests.server.serving import GatedEnv, Running, serving
 from tests.system.e2e.cluster import until
 
@@ -126,6 +127,39 @@ def test_a_short_response_is_sent_in_one_write(shared: Running) -> None:
             answer = web.ask(method, path)
             (write,) = own.transport.write.call_args_list
             assert write.args[0].endswith(b"\r\n\r\n" + answer.raw)
+
+
+def test_a_short_response_waits_until_earlier_ones_are_read(tmp_path: Path) -> None:
+    with serving(tmp_path, http_port=0) as running, running.connect("http") as client:
+        (listener,) = running.server._request_listeners
+        (own,) = until(lambda: list(listener.server_state.connections))
+        running.call(lambda _: own.pause_writing())
+        client.send(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        until(lambda: own.cycle)
+        assert not running.call(lambda _: own.cycle.response_started)
+        running.call(lambda _: own.resume_writing())
+        assert client.read(15) == b"HTTP/1.1 200 OK"
+
+
+def test_a_connection_is_closed_once_it_has_been_idle_for_too_long(tmp_path: Path) -> None:
+    options = {"http_keepalive_s": 1000, "http_request_timeout_s": 100}
+    with serving(tmp_path, http_port=0, **options) as running, Web(running) as web:
+        (listener,) = running.server._request_listeners
+        for _ in range(2):
+            assert web.ask("GET", "/livez").status == 200
+            running.call(lambda _: [listener.tick() for _ in range(900)])
+        running.call(lambda _: [listener.tick() for _ in range(101)])
+        assert web._connection.sock.recv(1) == b""
+
+
+def test_a_header_of_a_response_cannot_begin_another_one() -> None:
+    with pytest.raises(ValueError, match="control character"):
+        JsonResponse({}, headers={"X-Marram-Primary": "a\r\nSet-Cookie: b"})
+
+
+def test_a_slash_at_the_end_of_a_path_is_redirected_away(quick: Web) -> None:
+    answer = quick.ask("GET", "/v1/stats/?a=b", headers={"Host": "localhost"})
+    assert (answer.status, answer.headers["location"]) == (307, "http://localhost/v1/stats?a=b")
 
 
 def test_a_url_that_is_not_escaped_is_refused_with_that_reason(shared: Running) -> None:
