@@ -12,7 +12,7 @@ Threading: pure handlers (spec.py).
 from __future__ import annotations
 
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from marram.commands.bitmaps import BAD_OFFSET, check_offset
 from marram.commands.grammar import declare
@@ -27,25 +27,33 @@ _BAD_TYPE: Final = (
     "Note that u64 is not supported but i64 is."
 )
 _OVERFLOWS: Final = frozenset((b"WRAP", b"SAT", b"FAIL"))
+_OPERANDS: Final = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
+_WIDTHS: Final = {
+    b"%b%d" % (kind, width): width
+    for kind, most in ((b"i", 64), (b"u", 63))
+    for width in range(1, most + 1)
+}
+"""The types of fields, u1 to u63 and i1 to i64, each with its size in bits."""
 
 
-class _Field(NamedTuple):
-    """An integer within the string. offset: its first bit. width: its size in bits."""
+class _Field:
+    """An integer of `width` bits within the string, from bit `offset` on.
 
-    offset: int
-    width: int
-    signed: bool
+    It overlaps the bytes [start, stop), and `shift` bits of the last one follow it.
+    """
 
-    @property
-    def last_byte(self) -> int:
-        return (self.offset + self.width - 1) >> 3
+    __slots__ = ("is_signed", "shift", "start", "stop", "width")
+
+    def __init__(self, offset: int, width: int, is_signed: bool) -> None:
+        self.width: int = width
+        self.is_signed: bool = is_signed
+        self.start: int = offset >> 3
+        self.stop: int = (offset + width + 7) >> 3
+        self.shift: int = -(offset + width) & 7
 
 
-class _Operation(NamedTuple):
-    name: bytes  # GET, SET or INCRBY
-    field: _Field
-    operand: int  # the value of SET, or the increment of INCRBY
-    overflow: bytes
+_Operation = tuple[bytes, _Field, int, bytes]
+"""(GET, SET or INCRBY; its field; the value or the increment; the rule for an overflow)."""
 
 
 class _Overlay:
@@ -55,17 +63,18 @@ class _Overlay:
         self._value = value
         self._written: dict[int, int] = {}
 
-    def read(self, start: int, stop: int) -> bytes:
-        """The bytes [start, stop), zeros beyond the end."""
-        data = bytearray(self._value[start:stop].ljust(stop - start, b"\0"))
-        for at in range(start, stop):
-            if at in self._written:
-                data[at - start] = self._written[at]
-        return bytes(data)
+    def read(self, field: _Field) -> int:
+        """The bytes that a field overlaps, as one integer. Those beyond the end are zeros."""
+        covering = 0
+        for at in range(field.start, field.stop):
+            byte = self._value[at] if at < len(self._value) else 0
+            covering = covering << 8 | self._written.get(at, byte)
+        return covering
 
     def write(self, start: int, data: bytes) -> None:
         """Overwrite the bytes from `start` on."""
-        self._written.update(enumerate(data, start))
+        for at, byte in enumerate(data, start):
+            self._written[at] = byte
 
 
 def bitfield(reader: KeyspaceReader, args: Args) -> Reply | Batch:
@@ -77,9 +86,11 @@ def bitfield(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     overlay = _Overlay(value)
     keyspace = reader.keyspace
     changes: list[Change] = []
-    writes = [operation.field for operation in operations if operation.name != b"GET"]
-    if writes:
-        size = max(field.last_byte for field in writes) + 1
+    size = 0
+    for name, field, _, _ in operations:
+        if name != b"GET":
+            size = max(size, field.stop)
+    if size:
         check_size(size)
         if entry is None:
             changes.append(put(keyspace, key, b""))
@@ -99,53 +110,47 @@ def bitfield_ro(reader: KeyspaceReader, args: Args) -> Reply:
     """BITFIELD_RO key [GET type offset] ..."""
     operations = _parse(args, read_only=True)
     overlay = _Overlay(reader.string(args[1]) or b"")
-    return [_get(overlay, operation.field)[0] for operation in operations]
+    return [_value_in(overlay.read(field), field) for _, field, _, _ in operations]
 
 
 # -- the grammar -----------------------------------------------------------------------------------
 
 
-def _parse(args: Args, *, read_only: bool) -> list[_Operation]:
+def _parse(args: Args, read_only: bool) -> list[_Operation]:
     operations: list[_Operation] = []
     overflow = b"WRAP"
     writes = False
-    words = iter(args[2:])
-    left = len(args) - 2
-    for given in words:
-        name = given.upper()
-        needed = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}.get(name)
-        if needed is None or left <= needed:
+    at = 2
+    while at < len(args):
+        name = args[at].upper()
+        needed = _OPERANDS.get(name, 0)
+        if not needed or at + needed >= len(args):
             raise CommandError(SYNTAX)
-        left -= needed + 1
         if name == b"OVERFLOW":
-            overflow = next(words).upper()
+            overflow = args[at + 1].upper()
             if overflow not in _OVERFLOWS:
                 raise CommandError("ERR Invalid OVERFLOW type specified")
-            continue
-        width, signed = _type(next(words))
-        field = _Field(_offset(next(words), width), width, signed)
-        operand = integer(next(words)) if name != b"GET" else 0
-        writes = writes or name != b"GET"
-        operations.append(_Operation(name, field, operand, overflow))
+        else:
+            field = _field(args[at + 1], args[at + 2])
+            operand = integer(args[at + 3]) if name != b"GET" else 0
+            writes = writes or name != b"GET"
+            operations.append((name, field, operand, overflow))
+        at += 1 + needed
     if writes and read_only:
         raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
     return operations
 
 
-def _type(text: bytes) -> tuple[int, bool]:
-    """Parse a type, u1 to u63 or i1 to i64, into (width, signed). Raises CommandError."""
-    signed = text[:1] == b"i"
-    width = integer(text[1:], _BAD_TYPE) if text[:1] in (b"i", b"u") else 0
-    if not 1 <= width <= (64 if signed else 63):
+def _field(type_: bytes, text: bytes) -> _Field:
+    """Parse a type, and an offset in bits; "#n" means n times the width. Raises CommandError."""
+    width = _WIDTHS.get(type_)
+    if width is None:
         raise CommandError(_BAD_TYPE)
-    return width, signed
-
-
-def _offset(text: bytes, width: int) -> int:
-    """Parse an offset in bits; "#n" means n times the width. Raises CommandError."""
-    if text[:1] == b"#":
-        return check_offset(integer(text[1:], BAD_OFFSET) * width)
-    return check_offset(integer(text, BAD_OFFSET))
+    if text.startswith(b"#"):
+        offset = integer(text[1:], BAD_OFFSET) * width
+    else:
+        offset = integer(text, BAD_OFFSET)
+    return _Field(check_offset(offset), width, type_.startswith(b"i"))
 
 
 # -- the operations --------------------------------------------------------------------------------
@@ -155,48 +160,41 @@ def _run(
     overlay: _Overlay, operation: _Operation, keyspace: int, key: bytes
 ) -> tuple[Reply, Change | None]:
     """Run one operation; return its reply, and its change if it writes."""
-    field = operation.field
-    before, covering = _get(overlay, field)
-    if operation.name == b"GET":
+    name, field, wanted, overflow = operation
+    covering = overlay.read(field)
+    before = _value_in(covering, field)
+    if name == b"GET":
         return before, None
-    adds = operation.name == b"INCRBY"
-    wanted = before + operation.operand if adds else _as_field_sees(operation.operand, field)
-    after = _fitted(wanted, field, operation.overflow)
+    if name == b"INCRBY":
+        wanted += before
+    elif not field.is_signed:
+        # Convert SET's operand as C does: a negative number becomes huge.
+        wanted %= 2**64
+    after = _fitted(wanted, field, overflow)
     if after is None:
         return None, None
     if after == before:
         # As in Redis, an unchanged field is not a write, and does not trigger WATCH.
         return before, None
-    start = field.offset >> 3
-    size = field.last_byte + 1 - start
-    shift = (field.last_byte + 1) * 8 - field.offset - field.width
-    mask = (1 << field.width) - 1
-    data = (covering & ~(mask << shift) | (after & mask) << shift).to_bytes(size, "big")
-    overlay.write(start, data)
-    return after if adds else before, patch(keyspace, key, start, data)
+    covering ^= ((before ^ after) & ((1 << field.width) - 1)) << field.shift
+    data = covering.to_bytes(field.stop - field.start, "big")
+    overlay.write(field.start, data)
+    return after if name == b"INCRBY" else before, patch(keyspace, key, field.start, data)
 
 
-def _get(overlay: _Overlay, field: _Field) -> tuple[int, int]:
-    """Return a field's value, and all bytes that it overlaps as one integer."""
-    stop = field.last_byte + 1
-    covering = int.from_bytes(overlay.read(field.offset >> 3, stop), "big")
-    number = covering >> (stop * 8 - field.offset - field.width) & ((1 << field.width) - 1)
-    if field.signed and number >> (field.width - 1):
+def _value_in(covering: int, field: _Field) -> int:
+    """A field's value, from the bytes that it overlaps as one integer."""
+    number = covering >> field.shift & ((1 << field.width) - 1)
+    if field.is_signed and number >> (field.width - 1):
         number -= 1 << field.width
-    return number, covering
-
-
-def _as_field_sees(operand: int, field: _Field) -> int:
-    """Convert SET's operand as C does: for an unsigned field, a negative number becomes huge."""
-    return operand if field.signed else operand % 2**64
+    return number
 
 
 def _fitted(wanted: int, field: _Field, overflow: bytes) -> int | None:
     """Apply the overflow rule to `wanted`; return None if it overflows and the rule is FAIL."""
     width = field.width
-    low, high = (
-        (-(1 << (width - 1)), (1 << (width - 1)) - 1) if field.signed else (0, (1 << width) - 1)
-    )
+    low = -(1 << (width - 1)) if field.is_signed else 0
+    high = low + (1 << width) - 1
     if low <= wanted <= high:
         return wanted
     if overflow == b"FAIL":

@@ -1,32 +1,28 @@
 """Commands on the bits of strings: SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP.
 
-Bit 0 is the highest bit of byte 0. A string is processed in slices of 64 KiB, each as one Python
-integer. That avoids a loop over its bits or bytes, and also a second copy of a string of 512 MiB.
+Bit 0 is the highest bit of byte 0.
 
-Not here: BITFIELD (bitfield.py).
+Not here: BITFIELD (bitfield.py), and the loops over whole bytes (foundation/native/bytewise.py).
 Threading: pure handlers (spec.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial, reduce
-from operator import and_, or_, xor
+from functools import partial
 from typing import Final
 
 from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, CommandError, integer
 from marram.commands.values import MAX_STRING_BYTES, overwrite, string_entry
-from marram.foundation.coding.batch import Batch, delete_of, put
-from marram.foundation.knobs import knob
+from marram.foundation.coding.batch import Batch, delete_of, put_of
+from marram.foundation.native.bytewise import AND, OR, XOR, combined, count_ones, inverted, skip
 from marram.foundation.protocol.replies import Reply
 from marram.storage.store.keyspace_reader import KeyspaceReader
 
 BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = "ERR bit is not an integer or out of range"
 
-_SLICE_BYTES: Final = knob("commands.bitmaps.slice_bytes", 64 << 10)
-_FLIPPED: Final = bytes(255 - byte for byte in range(256))
+_OPERATIONS: Final = {b"AND": AND, b"OR": OR, b"XOR": XOR}
 
 
 def check_offset(bit: int) -> int:
@@ -115,24 +111,14 @@ def bitop(reader: KeyspaceReader, args: Args) -> Reply | Batch:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
     key = args[2]
     sources = [reader.string(source) or b"" for source in args[3:]]
-    size = max(map(len, sources))
-    if size == 0:
+    result = inverted(sources[0]) if operation is None else combined(operation, sources)
+    if not result:
         # Redis removes the destination rather than store an empty string.
         return delete_of(0, reader.keyspace, key) if reader.entry(key) is not None else 0
-    if operation is None:
-        result = sources[0].translate(_FLIPPED)
-    else:
-        result = _combined(operation, sources, size)
-    return Batch(size, [put(reader.keyspace, key, result)])
+    return put_of(len(result), reader.keyspace, key, result, 0)
 
 
 # -- private ---------------------------------------------------------------------------------------
-
-_OPERATIONS: Final[dict[bytes, Callable[[int, int], int]]] = {
-    b"AND": and_,
-    b"OR": or_,
-    b"XOR": xor,
-}
 
 
 def _counts_bits(unit: bytes) -> bool:
@@ -149,51 +135,31 @@ def _range(start: int, end: int, size: int) -> tuple[int, int]:
         start = max(start + size, 0)
     if end < 0:
         end = max(end + size, 0)
-    return start, min(end + 1, size)
-
-
-def _bits(value: bytes, start: int, stop: int) -> int:
-    """The bits [start, stop) as an integer."""
-    last = (stop + 7) // 8
-    covering = int.from_bytes(value[start // 8 : last], "big") >> (last * 8 - stop)
-    return covering & ((1 << (stop - start)) - 1)
-
-
-def _slices(start: int, stop: int) -> Iterator[tuple[int, int]]:
-    """Split the bit range [start, stop) at the boundaries of slices."""
-    while start < stop:
-        end = min(stop, (start // (_SLICE_BYTES * 8) + 1) * _SLICE_BYTES * 8)
-        yield start, end
-        start = end
+    return min(start, size), min(end, size - 1) + 1
 
 
 def _ones(value: bytes, start: int, stop: int) -> int:
     """How many bits of [start, stop) are set."""
-    return sum(_bits(value, *slice_).bit_count() for slice_ in _slices(start, stop))
+    if start >= stop:
+        return 0
+    first, last = start >> 3, (stop - 1) >> 3
+    # Count whole bytes, and subtract the bits of the first and the last one that lie outside.
+    outside = bytes((value[first] >> (8 - (start & 7)), value[last] & (0x7F >> ((stop - 1) & 7))))
+    return count_ones(value, first, last + 1) - count_ones(outside, 0, 2)
 
 
 def _first(value: bytes, bit: int, start: int, stop: int) -> int:
     """The offset of the first bit in [start, stop) that equals `bit`, or -1."""
-    for begin, end in _slices(start, stop):
-        wanted = _bits(value, begin, end)
-        if bit == 0:
-            wanted ^= (1 << (end - begin)) - 1
-        if wanted:
-            return end - wanted.bit_length()
+    other = 0 if bit else 0xFF
+    while start < stop:
+        byte = value[start >> 3]
+        if byte == other:
+            start = 8 * skip(value, other, start >> 3, (stop + 7) >> 3)
+        elif byte >> (7 - (start & 7)) & 1 == bit:
+            return start
+        else:
+            start += 1
     return -1
-
-
-def _combined(
-    operation: Callable[[int, int], int], sources: Sequence[bytes], size_bytes: int
-) -> bytes:
-    """Combine all sources with the operation; shorter ones are padded with zeros."""
-    parts = []
-    for at in range(0, size_bytes, _SLICE_BYTES):
-        count = min(_SLICE_BYTES, size_bytes - at)
-        # In little-endian order, the bytes that a short source lacks are leading zeros.
-        terms = (int.from_bytes(source[at : at + count], "little") for source in sources)
-        parts.append(reduce(operation, terms).to_bytes(count, "little"))
-    return b"".join(parts)
 
 
 # -- declarations ----------------------------------------------------------------------------------

@@ -14,6 +14,7 @@ holds both to the same contract.
     requests.py   parsing many RESP commands at once
     bulks.py      encoding many RESP bulk strings at once
     grpc_messages.py  encoding many protobuf messages at once
+    bytewise.py   searching in strings, counting their bits, and combining them
     digits.py     formatting integers and stream ids
     json_text.py  reading and writing many small JSON texts
     rdb_items.py  writing the members of a collection in RDB encoding
