@@ -103,6 +103,8 @@ _OTHER_FLAGS = [
     "-g0",
     "-w",
 ]
+# On ARM, compilers would round a * b + c once, and a distance would differ from the interpreter's.
+_NO_FUSED_MULTIPLY_ADD = "-ffp-contract=off"
 
 
 # Unpacking each module's strings would take a thirtieth of a short program's time.
@@ -270,8 +272,9 @@ class _Build(build_ext):
         if self.force or not Path(made).exists() or os.path.getmtime(made) < source.stat().st_mtime:
             macros = [*_MACROS, (f"PyInit_{module.rpartition('.')[2]}", _init_function(module))]
             # The file gets its name only when it is whole, because the build may be killed.
+            flags = [*self._flags, _NO_FUSED_MULTIPLY_ADD]
             (new,) = self.compiler.compile(
-                [str(source)], f"{self.build_temp}/new", macros=macros, extra_postargs=self._flags
+                [str(source)], f"{self.build_temp}/new", macros=macros, extra_postargs=flags
             )
             Path(made).parent.mkdir(parents=True, exist_ok=True)
             os.replace(new, made)

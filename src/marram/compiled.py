@@ -69,6 +69,8 @@ MODULES: Final = (
     "marram.commands.counters",
     "marram.commands.elements",
     "marram.commands.expiry",
+    "marram.commands.geo",
+    "marram.commands.geohash",
     "marram.commands.glob",
     "marram.commands.hashes",
     "marram.commands.hll_registers",

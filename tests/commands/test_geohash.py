@@ -18,7 +18,6 @@ from marram.commands.geohash import (
     distance_m,
     number_of,
     point_of,
-    ranges,
     text_of,
 )
 from marram.foundation.protocol.replies import DoubleText
@@ -26,21 +25,21 @@ from marram.foundation.protocol.resp import encode
 from tests.depth import SEED
 from tests.server.node.harness import World
 
-PLACES = st.builds(Point, st.floats(-180, 180), st.floats(-LATITUDE_MAX, LATITUDE_MAX))
+PLACES = st.tuples(st.floats(-180, 180), st.floats(-LATITUDE_MAX, LATITUDE_MAX))
 
-PALERMO, CATANIA = Point(13.361389, 38.115556), Point(15.087269, 37.502669)
+PALERMO, CATANIA = (13.361389, 38.115556), (15.087269, 37.502669)
 
 
 def test_known_places() -> None:
-    assert number_of(PALERMO) == 3479099956230698
-    assert text_of(point_of(number_of(PALERMO))) == b"sqc8b49rny0"
-    found = [point_of(number_of(point)) for point in (PALERMO, CATANIA)]
-    assert f"{distance_m(*found):.4f}" == "166274.1516"
+    assert number_of(*PALERMO) == 3479099956230698
+    assert text_of(*point_of(number_of(*PALERMO))) == b"sqc8b49rny0"
+    one, other = [point_of(number_of(*point)) for point in (PALERMO, CATANIA)]
+    assert f"{distance_m(*one, *other):.4f}" == "166274.1516"
 
 
 @given(PLACES)
 def test_a_number_tells_the_place_to_a_metre(point: Point) -> None:
-    assert distance_m(point, point_of(number_of(point))) < 1
+    assert distance_m(*point, *point_of(number_of(*point))) < 1
 
 
 @given(st.floats(allow_nan=False))
@@ -55,16 +54,19 @@ def test_ranges_have_all_that_is_within_a_shape(is_circle: bool) -> None:
     rng = random.Random(SEED)
     seen = 0
     for _ in range(300):
-        center = Point(rng.uniform(-150, 150), rng.uniform(-60, 60))
+        center = rng.uniform(-150, 150), rng.uniform(-60, 60)
         size = 10 ** rng.uniform(0, 6)
-        shape = Shape(center, 1.0, size, size if is_circle else size / 2, is_circle)
-        covered = list(ranges(shape))
+        shape = Shape()
+        shape.longitude, shape.latitude = center
+        shape.width, shape.height = size, size if is_circle else size / 2
+        shape.is_circle = is_circle
+        covered = shape.ranges()
         for _ in range(20):
             reach = size / 200_000
-            point = Point(*(degrees + rng.uniform(-reach, reach) for degrees in center))
-            if shape.distance_to(point) is not None:
+            number = number_of(*(degrees + rng.uniform(-reach, reach) for degrees in center))
+            if shape.distance_to(number) >= 0:
                 seen += 1
-                assert any(start <= number_of(point) < stop for start, stop in covered)
+                assert any(start <= number < stop for start, stop in covered)
     assert seen > 1000
 
 

@@ -8,10 +8,9 @@ Threading: pure handlers (spec.py).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple
+from operator import itemgetter
+from typing import Final
 
 from marram.commands.elements import store
 from marram.commands.geohash import (
@@ -22,23 +21,23 @@ from marram.commands.geohash import (
     distance_m,
     number_of,
     point_of,
-    ranges,
     text_of,
 )
 from marram.commands.grammar import declare
-from marram.commands.long_double import of_float, to_text, whole
+from marram.commands.long_double import whole
 from marram.commands.scores import score_of
 from marram.commands.sorted_sets import items_of, zadd
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, integer
 from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import ADD, SORTED_SET, SortedSet
 from marram.foundation.knobs import knob
+from marram.foundation.native.digits import decimal
 from marram.foundation.protocol.replies import NULL_ARRAY, DoubleText, Reply
 from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
-# Members fetched at a time, so that a search with ANY can stop early.
-_SLICE: Final = knob("commands.geo.slice", 1000)
+# The most members that are fetched at a time. A search with ANY stops early, so it begins with few.
+_SLICE = knob("commands.geo.slice", 1000)
 
 
 def geoadd(reader: KeyspaceReader, args: Args) -> Reply | Batch:
@@ -51,7 +50,9 @@ def geoadd(reader: KeyspaceReader, args: Args) -> Reply | Batch:
         raise CommandError(SYNTAX)
     scored: list[bytes] = []
     for index in range(at, len(args), 3):
-        scored += (b"%d" % number_of(_point(args[index : index + 2])), args[index + 2])
+        longitude, latitude = _point(args[index], args[index + 1])
+        scored.append(decimal(b"", number_of(longitude, latitude), b""))
+        scored.append(args[index + 2])
     return zadd(reader, [b"ZADD", args[1], *options, *scored])
 
 
@@ -61,12 +62,15 @@ def geodist(reader: KeyspaceReader, args: Args) -> Reply:
     if len(args) > 5:
         raise CommandError(SYNTAX)
     one, other = _points(reader, args[:4])
-    return None if one is None or other is None else _distance(distance_m(one, other) / unit_m)
+    if one is None or other is None:
+        return None
+    return _distance(distance_m(one[0], one[1], other[0], other[1]) / unit_m)
 
 
 def geohash(reader: KeyspaceReader, args: Args) -> Reply:
     """GEOHASH key [member [member ...]]."""
-    return [None if point is None else text_of(point) for point in _points(reader, args)]
+    points = _points(reader, args)
+    return [None if point is None else text_of(point[0], point[1]) for point in points]
 
 
 def geopos(reader: KeyspaceReader, args: Args) -> Reply:
@@ -84,12 +88,12 @@ def _points(reader: KeyspaceReader, args: Args) -> list[Point | None]:
 # -- arguments and replies -------------------------------------------------------------------------
 
 
-def _point(words: Args) -> Point:
+def _point(first: bytes, second: bytes) -> Point:
     """Parse a longitude and a latitude. Raises CommandError."""
-    point = Point(score_of(words[0]), score_of(words[1]))
-    if abs(point.longitude) > LONGITUDE_MAX or abs(point.latitude) > LATITUDE_MAX:
-        raise CommandError(f"ERR invalid longitude,latitude pair {point[0]:f},{point[1]:f}")
-    return point
+    longitude, latitude = score_of(first), score_of(second)
+    if abs(longitude) > LONGITUDE_MAX or abs(latitude) > LATITUDE_MAX:
+        raise CommandError(f"ERR invalid longitude,latitude pair {longitude:f},{latitude:f}")
+    return longitude, latitude
 
 
 def _unit_m(word: bytes) -> float:
@@ -105,50 +109,35 @@ def _distance(distance: float) -> bytes:
 
 
 def _degrees(point: Point) -> list[DoubleText]:
-    return [DoubleText(to_text(of_float(degrees))) for degrees in point]
+    return [DoubleText((b"%.17f" % degrees).rstrip(b"0").rstrip(b".")) for degrees in point]
 
 
 # -- searching -------------------------------------------------------------------------------------
 
+_Found = tuple[float, bytes, float]
+"""A member within the shape: (its distance from the center in metres, the member, its score)."""
 
-class _Found(NamedTuple):
-    """A member within the shape. distance: from its center, in metres."""
-
-    member: bytes
-    score: float
-    point: Point
-    distance: float
+_DISTANCE: Final = itemgetter(0)
 
 
-@dataclass(slots=True)
 class _Search:
     """The parsed arguments of a search.
 
     zset: the sorted set to search; None if the key does not exist.
-    size: the fields of Shape other than its center.
-    center_by, size_by: the options that set the center and the size.
+    center_by, size_by: the options that have set the shape's center and its size.
     order: ASC, DESC or b"".
-    count: the most results; 0 for all. any: take the first ones found, not the nearest.
+    count: the most results; 0 for all. takes_any: take the first ones found, not the nearest.
     shows: the WITH options.
     target: the key to store the results in. by_distance: store the distances as scores.
     """
 
-    zset: SortedSet | None
-    center: Point | None = None
-    size: tuple[float, float, float, bool] | None = None
-    center_by: bytes = b""
-    size_by: bytes = b""
-    order: bytes = b""
-    count: int = 0
-    any: bool = False
-    shows: frozenset[bytes] = frozenset()
-    target: bytes | None = None
-    by_distance: bool = False
-
-    @property
-    def unit_m(self) -> float:
-        """The unit of distances in the reply, in metres."""
-        return 1.0 if self.size is None else self.size[0]
+    def __init__(self, zset: SortedSet | None, target: bytes | None) -> None:
+        self.zset, self.target = zset, target
+        self.shape = Shape()
+        self.center_by = self.size_by = self.order = b""
+        self.count = 0
+        self.takes_any = self.by_distance = False
+        self.shows: set[bytes] = set()
 
     def set_center(self, option: bytes, words: Args) -> None:
         """FROMMEMBER member, FROMLONLAT longitude latitude. Raises CommandError."""
@@ -156,29 +145,30 @@ class _Search:
             raise CommandError(SYNTAX)
         self.center_by = option
         if option == b"FROMLONLAT":
-            self.center = _point(words)
+            self.shape.longitude, self.shape.latitude = _point(words[0], words[1])
         elif self.zset is not None:
             score = self.zset.score(words[0])
             if score is None:
                 raise CommandError("ERR could not decode requested zset member")
-            self.center = point_of(score)
+            self.shape.longitude, self.shape.latitude = point_of(score)
 
     def set_size(self, option: bytes, words: Args) -> None:
         """BYRADIUS radius unit, BYBOX width height unit. Raises CommandError."""
         if self.size_by not in (b"", option):
             raise CommandError(SYNTAX)
         self.size_by = option
-        if option == b"BYRADIUS":
-            radius = score_of(words[0], "ERR need numeric radius")
-            if radius < 0:
+        shape = self.shape
+        shape.is_circle = option == b"BYRADIUS"
+        if shape.is_circle:
+            shape.width = shape.height = score_of(words[0], "ERR need numeric radius")
+            if shape.width < 0:
                 raise CommandError("ERR radius cannot be negative")
-            self.size = _unit_m(words[1]), radius, radius, True
-            return
-        width = score_of(words[0], "ERR need numeric width")
-        height = score_of(words[1], "ERR need numeric height")
-        if width < 0 or height < 0:
-            raise CommandError("ERR height or width cannot be negative")
-        self.size = _unit_m(words[2]), width, height, False
+        else:
+            shape.width = score_of(words[0], "ERR need numeric width")
+            shape.height = score_of(words[1], "ERR need numeric height")
+            if shape.width < 0 or shape.height < 0:
+                raise CommandError("ERR height or width cannot be negative")
+        shape.unit_m = _unit_m(words[-1])
 
     def set_option(self, option: bytes, words: Args) -> None:
         """Set an option other than the center and the size. Raises CommandError."""
@@ -187,51 +177,58 @@ class _Search:
             if self.count <= 0:
                 raise CommandError("ERR COUNT must be > 0")
         elif option == b"ANY":
-            self.any = True
+            self.takes_any = True
         elif option in (b"ASC", b"DESC"):
             self.order = option
         elif option in (b"STORE", b"STOREDIST"):
             self.by_distance = option == b"STOREDIST"
             self.target = words[0] if words else self.target
         else:
-            self.shows |= {option}
+            self.shows.add(option)
 
     def run(self) -> list[_Found]:
         """Return the members within the shape, sorted and limited as the options say."""
-        assert self.zset is not None and self.center is not None and self.size is not None
-        shape = Shape(self.center, *self.size)
+        found = self._within()
+        if self.order or (self.count and not self.takes_any):
+            found.sort(key=_DISTANCE, reverse=self.order == b"DESC")
+        return found[: self.count] if 0 < self.count < len(found) else found
+
+    def _within(self) -> list[_Found]:
+        """The members within the shape; with ANY, only as many as are wanted."""
         found: list[_Found] = []
-        for member, score in _near(self.zset, shape):
-            point = point_of(score)
-            distance = shape.distance_to(point)
-            if distance is not None:
-                found.append(_Found(member, score, point, distance))
-                if self.any and len(found) == self.count:
-                    break
-        if self.order or (self.count and not self.any):
-            found.sort(key=lambda each: each.distance, reverse=self.order == b"DESC")
-        return found[: self.count] if self.count else found
+        zset = self.zset
+        if zset is None:
+            return found
+        size = 4 if self.takes_any else _SLICE
+        for low, high in self.shape.ranges():
+            at, end = zset.below(float(low)), zset.below(float(high))
+            while at < end:
+                size = min(2 * size, _SLICE)
+                for score, member in zset.pairs(at, min(at + size, end)):
+                    distance = self.shape.distance_to(score)
+                    if distance >= 0:
+                        found.append((distance, member, score))
+                        if self.takes_any and len(found) == self.count:
+                            return found
+                at += size
+        return found
 
     def reply(self, found: list[_Found]) -> Reply:
         """Build the reply, with the details that the WITH options ask for."""
-        show: dict[bytes, Callable[[_Found], Reply]] = {
-            b"WITHDIST": lambda each: _distance(each.distance / self.unit_m),
-            b"WITHHASH": lambda each: whole(each.score),
-            b"WITHCOORD": lambda each: _degrees(each.point),
-        }
         if not self.shows:
-            return [each.member for each in found]
-        parts = [part for option, part in show.items() if option in self.shows]
-        return [[each.member, *(part(each) for part in parts)] for each in found]
+            return [each[1] for each in found]
+        return [self._detailed(each) for each in found]
 
-
-def _near(zset: SortedSet, shape: Shape) -> Iterator[tuple[bytes, float]]:
-    """The members that may be within a shape, with their scores."""
-    for low, high in ranges(shape):
-        first, end = zset.below(float(low)), zset.below(float(high))
-        for at in range(first, end, _SLICE):
-            for score, member in zset.pairs(at, min(at + _SLICE, end)):
-                yield member, score
+    def _detailed(self, found: _Found) -> list[Reply]:
+        distance, member, score = found
+        shown: list[Reply] = [member]
+        if b"WITHDIST" in self.shows:
+            shown.append(_distance(distance / self.shape.unit_m))
+        if b"WITHHASH" in self.shows:
+            shown.append(whole(score))
+        if b"WITHCOORD" in self.shows:
+            shown.append(_degrees(point_of(score)))
+        return shown
 
 
 _OPTIONS: Final = {
@@ -246,6 +243,7 @@ _OPTIONS: Final = {
 """The options of every search, each with its number of arguments."""
 _STORES: Final = {**_OPTIONS, b"STORE": 1, b"STOREDIST": 1}
 _SEARCHES: Final = {**_OPTIONS, b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
+_STORED_SEARCHES: Final = {**_SEARCHES, b"STOREDIST": 0}
 
 
 def _read(search: _Search, args: Args, options: dict[bytes, int], stores: str) -> None:
@@ -274,23 +272,24 @@ def _read(search: _Search, args: Args, options: dict[bytes, int], stores: str) -
 
 def _answer(reader: KeyspaceReader, search: _Search) -> Reply | Batch:
     """Run a parsed search, and store or return the results. Raises CommandError."""
-    if search.any and not search.count:
+    if search.takes_any and not search.count:
         raise CommandError("ERR the ANY argument requires COUNT argument")
-    found = [] if search.zset is None else search.run()
+    found = search.run()
     if search.target is None:
-        return search.reply(found) if found else []
-    pairs = sorted(
-        (each.distance / search.unit_m if search.by_distance else each.score, each.member)
-        for each in found
-    )
+        return search.reply(found)
+    pairs = [
+        (distance / search.shape.unit_m if search.by_distance else score, member)
+        for distance, member, score in found
+    ]
+    pairs.sort()
     return Batch(len(pairs), store(reader, search.target, SORTED_SET, ADD, items_of(pairs)))
 
 
 def _georadius(
-    reader: KeyspaceReader, args: Args, *, options: dict[bytes, int], by_member: bool
+    options: dict[bytes, int], by_member: bool, reader: KeyspaceReader, args: Args
 ) -> Reply | Batch:
     """GEORADIUS key longitude latitude radius unit [options]; GEORADIUSBYMEMBER key member ..."""
-    search = _Search(reader.collection(args[1], SORTED_SET))
+    search = _Search(reader.collection(args[1], SORTED_SET), None)
     at = 3 if by_member else 4
     if not by_member or search.zset is not None:
         search.set_center(b"FROMMEMBER" if by_member else b"FROMLONLAT", args[2:at])
@@ -299,19 +298,18 @@ def _georadius(
     return _answer(reader, search)
 
 
-def _geosearch(reader: KeyspaceReader, args: Args, *, stores: bool) -> Reply | Batch:
+def _geosearch(stores: bool, reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """GEOSEARCH key from by [options]; GEOSEARCHSTORE destination source from by [options]."""
     at = 2 if stores else 1
-    search = _Search(reader.collection(args[at], SORTED_SET), target=args[1] if stores else None)
-    options = {**_SEARCHES, b"STOREDIST": 0} if stores else _SEARCHES
-    _read(search, args[at + 1 :], options, "GEOSEARCHSTORE")
-    name = args[0].decode("utf-8", "surrogateescape")
+    search = _Search(reader.collection(args[at], SORTED_SET), args[1] if stores else None)
+    _read(search, args[at + 1 :], _STORED_SEARCHES if stores else _SEARCHES, "GEOSEARCHSTORE")
     if not search.center_by:
         either = "FROMMEMBER or FROMLONLAT"
     elif not search.size_by:
         either = "BYRADIUS and BYBOX"
     else:
         return _answer(reader, search)
+    name = args[0].decode("utf-8", "surrogateescape")
     raise CommandError(f"ERR exactly one of {either} can be specified for {name}")
 
 
@@ -346,7 +344,7 @@ def _declare_georadius(name: str, where: str, arity: int, since: str) -> tuple[C
     return (
         _declare(
             name,
-            partial(_georadius, options=_STORES, by_member=by_member),
+            partial(_georadius, _STORES, by_member),
             arity,
             "denyoom movablekeys write",
             f"key {where} {_RADIUS} {_STORED}",
@@ -357,7 +355,7 @@ def _declare_georadius(name: str, where: str, arity: int, since: str) -> tuple[C
         ),
         _declare(
             f"{name}_ro",
-            partial(_georadius, options=_OPTIONS, by_member=by_member),
+            partial(_georadius, _OPTIONS, by_member),
             arity,
             "readonly",
             f"key {where} {_RADIUS}",
@@ -404,7 +402,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     ),
     _declare(
         "geosearch",
-        partial(_geosearch, stores=False),
+        partial(_geosearch, False),
         -7,
         "readonly",
         f"key {_SHAPE} {_SHOWN}",
@@ -413,7 +411,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     ),
     _declare(
         "geosearchstore",
-        partial(_geosearch, stores=True),
+        partial(_geosearch, True),
         -8,
         "denyoom write",
         f"destination source {_SHAPE} [STOREDIST]",
