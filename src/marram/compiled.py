@@ -78,6 +78,7 @@ MODULES: Final = (
     "marram.commands.lists",
     "marram.commands.lock_steps",
     "marram.commands.queue_steps",
+    "marram.commands.scan",
     "marram.commands.scores",
     "marram.commands.sets",
     "marram.commands.sorted_sets",

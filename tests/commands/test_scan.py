@@ -170,6 +170,10 @@ def test_the_least_recently_used_cursor_goes_first() -> None:
 def test_two_places_never_share_a_cursor(monkeypatch: pytest.MonkeyPatch) -> None:
     class SameDigest:
         def __init__(self, *_: object, **__: object) -> None: ...
+        def update(self, data: bytes) -> None: ...
+        def copy(self) -> SameDigest:
+            return self
+
         def digest(self) -> bytes:
             return b"\xff" * 8
 

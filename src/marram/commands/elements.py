@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from marram.commands.glob import Glob
+from marram.commands.glob import EVERYTHING, Glob
 from marram.commands.spec import (
     SYNTAX,
     Args,
@@ -169,7 +169,7 @@ def scanned(args: Args, total: int, members: Slice, least: int) -> tuple[bytes, 
     cursor = parse_cursor(args[2])
     if not total:
         return b"0", []
-    pattern, count = Glob(b"*"), _SCAN_COUNT
+    pattern, count = EVERYTHING, _SCAN_COUNT
     words = iter(args[3:])
     for given in words:
         operand = next(words, None)
@@ -184,8 +184,7 @@ def scanned(args: Args, total: int, members: Slice, least: int) -> tuple[bytes, 
                 raise CommandError(SYNTAX)
     left = min(cursor, total) or total
     first = left - count if left - count > least else 0
-    found = members(first, left)
-    return b"%d" % first, [member for member in found if pattern.matches(member)]
+    return b"%d" % first, pattern.matching(members(first, left))
 
 
 _COUNT_MAX: Final = 2**63 - 1
@@ -208,20 +207,23 @@ def random_count(args: Args, *, of_pairs: bool) -> int:
 
 def encoding(collection: Any, limits: Thresholds) -> bytes:
     """OBJECT ENCODING of a collection. Unlike in Redis, only its current contents count."""
-    if collection.type in (LIST, STREAM):
-        return b"quicklist" if collection.type == LIST else b"stream"
-    if collection.type == SET:
+    type_ = collection.type
+    if type_ in (LIST, STREAM):
+        return b"quicklist" if type_ == LIST else b"stream"
+    if type_ == SET:
         most = limits.intset_entries
         is_intset = collection.count() <= most and are_few_integers(collection.names(), most)
         return b"intset" if is_intset else b"hashtable"
-    if collection.type == HASH:
+    if type_ == HASH:
         most, longest, otherwise = limits.hash_entries, limits.hash_bytes, b"hashtable"
     else:
         most, longest, otherwise = limits.sorted_set_entries, limits.sorted_set_bytes, b"skiplist"
     if collection.count() > most:
         return otherwise
-    words = collection.halves() if collection.type == HASH else collection.names()
-    return b"listpack" if max(map(len, words), default=0) <= longest else otherwise
+    for word in collection.halves() if type_ == HASH else collection.names():
+        if len(word) > longest:
+            return otherwise
+    return b"listpack"
 
 
 def may_be_integer(members: Sequence[bytes]) -> bool:
@@ -231,12 +233,14 @@ def may_be_integer(members: Sequence[bytes]) -> bool:
 
 def are_few_integers(members: Sequence[bytes], most: int = _INTEGERS_MAX) -> bool:
     """Whether Redis would keep the members in an intset, which is sorted."""
-    if members and not may_be_integer(members):
+    if len(members) > most or (members and not may_be_integer(members)):
         return False
     try:
-        return len(members) <= most and all(integer(member) is not None for member in members)
+        for member in members:
+            integer(member)
     except CommandError:
         return False
+    return True
 
 
 # -- declarations ----------------------------------------------------------------------------------

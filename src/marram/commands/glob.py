@@ -23,6 +23,7 @@ import re
 from typing import Final
 
 from marram.commands.spec import CommandError
+from marram.foundation.native.bytewise import find
 
 MAX_PATTERN_BYTES: Final = 1 << 20
 
@@ -72,7 +73,9 @@ class Glob:
         self._first = parts[0]
         self._last: Part | None = parts[-1] if len(parts) > 1 else None
         self._middle = [part for part in parts[1:-1] if part]
-        self._min_size = sum(map(len, parts))
+        self._min_size = 0
+        for part in parts:
+            self._min_size += len(part)
         first = parts[0]
         alone = len(parts) == 1
         self.literal: bytes | None = first if alone and isinstance(first, bytes) else None
@@ -100,14 +103,17 @@ class Glob:
             at += len(part)
         return True
 
+    def matching(self, strings: list[bytes]) -> list[bytes]:
+        """Return those of the strings that match."""
+        return [string for string in strings if self.matches(string)]
+
 
 def _parse(pattern: bytes) -> list[Part]:
     """Split a pattern at each run of stars. The first and the last part may be empty."""
     parts: list[Part] = []
     plain: list[bytes] = []
     sets: list[int] | None = None
-    for match in _TOKEN.finditer(pattern):
-        token = match.group()
+    for token in _TOKEN.findall(pattern):
         kind = token[0]
         if kind == _STAR:
             parts.append(b"".join(plain) if sets is None else tuple(sets))
@@ -163,7 +169,7 @@ def _plain_start(sets: tuple[int, ...]) -> bytes:
 def _fits(part: Part, string: bytes, at: int) -> bool:
     """Whether the part matches at offset `at`. The string must be long enough."""
     if isinstance(part, bytes):
-        return string.startswith(part, at)
+        return not part or string.startswith(part, at)
     for allowed in part:
         if not allowed >> string[at] & 1:
             return False
@@ -174,7 +180,7 @@ def _fits(part: Part, string: bytes, at: int) -> bool:
 def _find(part: Part, string: bytes, start: int, stop: int) -> int:
     """The offset of the first match of the part that lies within [start, stop), or -1."""
     if isinstance(part, bytes):
-        return string.find(part, start, stop)
+        return find(string, part, start, stop)
     # Double the window each time, so the cost depends on the distance to the match, not on the
     # length of the string.
     step = _FIRST_STEP
@@ -210,3 +216,6 @@ def _find_near(part: tuple[int, ...], string: bytes, start: int, places: int) ->
 def _digits(allowed: int) -> bytes:
     """A translation table: b"1" for the bytes allowed, b"0" for the others."""
     return f"{allowed:0256b}"[::-1].encode("ascii")
+
+
+EVERYTHING: Final = Glob(b"*")

@@ -13,7 +13,6 @@ from marram.commands import long_double
 from marram.commands.elements import (
     adding,
     by_presence,
-    flat,
     random_count,
     sample,
     scanned,
@@ -221,8 +220,11 @@ def hscan(reader: KeyspaceReader, args: Args) -> Reply:
     # Scan the stored hash, whose indexes include expired fields, so that cursors stay valid.
     stored = hash_.stored()
     cursor, fields = scanned(args, stored.count(), stored.names, _LISTED_MAX)
-    pairs = zip(fields, hash_.get_many(fields), strict=True)
-    found = flat([pair for pair in pairs if pair[1] is not None])
+    found = []
+    for at, value in enumerate(hash_.get_many(fields)):
+        if value is not None:
+            found.append(fields[at])
+            found.append(value)
     return [cursor, found if has_values else found[::2]]
 
 

@@ -14,17 +14,20 @@ Threading: the thread that owns the store; all its sessions share one ScanCursor
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterator
 from functools import partial
 from hashlib import blake2b
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
-from marram.commands.glob import Glob
+from marram.commands.glob import EVERYTHING, Glob
 from marram.commands.grammar import declare
 from marram.commands.readable import Readable
 from marram.commands.spec import SYNTAX, Args, CommandError, KeyRange, integer, parse_cursor
+from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.live import TYPE_NAMES
 from marram.foundation.coding.prefix import after_prefix
+from marram.foundation.native.digits import decimal
 from marram.foundation.protocol.replies import Reply
 from marram.storage.store.keyspace_reader import KeyspaceReader, Lookup
 
@@ -34,10 +37,8 @@ _DEFAULT_COUNT: Final = 10
 _MAX_COUNT: Final = 10_000
 """The most keys that one call examines, whatever COUNT says; other clients wait meanwhile."""
 
-
-class _Position(NamedTuple):
-    keyspace: int
-    key: bytes  # the last key examined
+_Position = tuple[int, bytes]
+"""A keyspace, and the last key that was examined."""
 
 
 class ScanCursors:
@@ -52,15 +53,16 @@ class ScanCursors:
     b'user:17'
     """
 
-    __slots__ = ("_max_bytes", "_max_cursors", "_positions", "_seed", "size_bytes")
+    __slots__ = ("_hash", "_max_bytes", "_max_cursors", "_positions", "size_bytes")
 
     def __init__(
         self, max_cursors: int = 16_384, max_bytes: int = 8 << 20, seed: bytes = b""
     ) -> None:
         self._max_cursors = max_cursors
         self._max_bytes = max_bytes
-        self._seed = seed
-        self._positions: dict[int, _Position] = {}  # the most recently used last
+        self._hash = blake2b(seed, digest_size=8)
+        # The most recently used position is last. A dict would be slow to find the first.
+        self._positions: OrderedDict[int, _Position] = OrderedDict()
         self.size_bytes: int = 0
 
     def __len__(self) -> int:
@@ -68,17 +70,17 @@ class ScanCursors:
 
     def key(self, keyspace: int, cursor: int) -> bytes | None:
         """Return the key after which the cursor continues, or None to start from the beginning."""
-        position = self._positions.pop(cursor, None)
+        position = self._positions.get(cursor)
         if position is None:
             return None
-        self._positions[cursor] = position
-        return position.key if position.keyspace == keyspace else None
+        self._positions.move_to_end(cursor)
+        return position[1] if position[0] == keyspace else None
 
     def cursor(self, keyspace: int, key: bytes) -> int:
         """Return the cursor that continues after `key`."""
-        position = _Position(keyspace, key)
-        digest = blake2b(b"%d " % keyspace + key, digest_size=8, key=self._seed).digest()
-        cursor = int.from_bytes(digest, "big") & _CURSOR_MAX or 1
+        position, hash_ = (keyspace, key), self._hash.copy()
+        hash_.update(decimal(b"", keyspace, b" ") + key)
+        cursor = int.from_bytes(hash_.digest(), "big") & _CURSOR_MAX or 1
         while self._positions.get(cursor, position) != position:
             # The hashes collide. The other position must keep its cursor, or its client would skip
             # keys.
@@ -89,8 +91,8 @@ class ScanCursors:
         while len(self._positions) > 1 and (
             len(self._positions) > self._max_cursors or self.size_bytes > self._max_bytes
         ):
-            oldest = next(iter(self._positions))
-            self.size_bytes -= len(self._positions.pop(oldest).key)
+            _, (_, oldest) = self._positions.popitem(last=False)
+            self.size_bytes -= len(oldest)
         return cursor
 
 
@@ -113,12 +115,6 @@ class Scanning(Protocol):
         ...
 
 
-class _Options(NamedTuple):
-    pattern: Glob
-    limit: int
-    type: str | None
-
-
 def keys(context: Scanning, args: Args) -> Reply:
     """KEYS pattern: in key order."""
     pattern, reader, readable = Glob(args[1]), context.reader, context.readable
@@ -133,7 +129,7 @@ def _matching(
 ) -> list[bytes]:
     found: list[bytes] = []
     for slice_ in slices:
-        matches = slice_ if pattern is None else filter(pattern.matches, slice_)
+        matches = slice_ if pattern is None else pattern.matching(slice_)
         found += matches if readable is None else filter(readable.has, matches)
     return found
 
@@ -145,27 +141,25 @@ def scan(context: Scanning, args: Args) -> Reply:
     pattern has a literal prefix, only keys with that prefix are examined.
     """
     cursor = parse_cursor(args[1])
-    options = _parse_options(args)
-    if options.type is not None and options.type not in TYPE_NAMES.values():
+    pattern, limit, type_ = _parse_options(args)
+    if type_ is not None and type_ not in TYPE_NAMES.values():
         return [b"0", []]
-    pattern, reader, readable = options.pattern, context.reader, context.readable
+    reader, readable = context.reader, context.readable
     if (key := pattern.literal) is not None:
-        is_shown = (readable is None or readable.has(key)) and _is_of_type(
-            reader, key, options.type
-        )
+        is_shown = (readable is None or readable.has(key)) and _is_of_type(reader, key, type_)
         return [b"0", [key] if is_shown else []]
     after = context.cursors.key(reader.keyspace, cursor) if cursor else None
     prefix = pattern.prefix
     ranges = [(prefix, after_prefix(prefix))] if readable is None else readable.ranges_for(prefix)
-    examined, onward = _next_keys(reader, ranges, after, options.limit)
-    found = [key for key in examined if pattern.matches(key)]
+    examined, onward = _next_keys(reader, ranges, after, limit)
+    found = pattern.matching(examined)
     if readable is not None:
         found = list(filter(readable.has, found))
-    if options.type is not None:
-        found = [key for key in found if _is_of_type(reader, key, options.type)]
+    if type_ is not None:
+        found = [key for key in found if _is_of_type(reader, key, type_)]
     if onward is None:
         return [b"0", found]
-    return [b"%d" % context.cursors.cursor(reader.keyspace, onward[:-1]), found]
+    return [decimal(b"", context.cursors.cursor(reader.keyspace, onward[:-1]), b""), found]
 
 
 def _next_keys(
@@ -185,12 +179,15 @@ def _next_keys(
 
 def _is_of_type(reader: KeyspaceReader, key: bytes, type_: str | None) -> bool:
     """Whether the key exists and has the type; None matches any type."""
-    entry = reader.entry(key)
-    return entry is not None and type_ in (None, TYPE_NAMES[entry.type])
+    stored = reader.stored(key)
+    if stored is None:
+        return False
+    return type_ in (None, TYPE_NAMES[TYPE_STRING if isinstance(stored, bytes) else stored.type])
 
 
-def _parse_options(args: Args) -> _Options:
-    pattern = b"*"
+def _parse_options(args: Args) -> tuple[Glob, int, str | None]:
+    """Return MATCH's pattern, the number of keys to examine, and TYPE's name."""
+    pattern = None
     limit = _DEFAULT_COUNT
     type_ = None
     words = iter(args[2:])
@@ -209,7 +206,7 @@ def _parse_options(args: Args) -> _Options:
             type_ = operand.decode("latin-1").lower()
         else:
             raise CommandError(SYNTAX)
-    return _Options(Glob(pattern), min(limit, _MAX_COUNT), type_)
+    return EVERYTHING if pattern is None else Glob(pattern), min(limit, _MAX_COUNT), type_
 
 
 COMMANDS: Final = (

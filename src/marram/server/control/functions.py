@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from marram.commands.glob import Glob
+from marram.commands.glob import EVERYTHING, Glob
 from marram.commands.grammar import declare
 from marram.commands.spec import Args, Command, CommandError
 from marram.commands.subcommands import container, unfitting
@@ -48,7 +48,7 @@ def _load(context: Context, args: Args) -> Answer:
 
 def _list(context: Context, args: Args) -> Reply:
     """FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]."""
-    left, pattern = {b"WITHCODE", b"LIBRARYNAME"}, Glob(b"*")
+    left, pattern = {b"WITHCODE", b"LIBRARYNAME"}, EVERYTHING
     words = iter(args[2:])
     for given in words:
         option = given.upper()
