@@ -10,7 +10,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from marram.commands import long_double
-from marram.commands.lcs import Match, common_length, common_runs
+from marram.commands.lcs import common_length, common_runs
 from marram.commands.values import MAX_STRING_BYTES, TOO_LONG
 from marram.foundation.coding.batch import delete, expire, patch, put
 from marram.foundation.protocol.replies import OK, ErrorReply
@@ -282,10 +282,10 @@ def test_integers_of_64_bits_add_exactly(one: int, other: int) -> None:
 
 @given(st.floats(allow_nan=False, allow_infinity=False))
 def test_a_double_is_held_exactly(number: float) -> None:
-    held = long_double.parse(number.hex().encode())
+    mantissa, exponent = long_double.parse(number.hex().encode())
     numerator, denominator = number.as_integer_ratio()
-    scale = 2 ** max(0, -held.exponent)
-    assert held.mantissa * 2 ** max(0, held.exponent) * denominator == numerator * scale
+    scale = 2 ** max(0, -exponent)
+    assert mantissa * 2 ** max(0, exponent) * denominator == numerator * scale
 
 
 @given(st.one_of(st.decimals(-(10**25), 10**25, places=20), st.integers(-(2**70), 2**70)))
@@ -293,15 +293,16 @@ def test_a_double_is_held_exactly(number: float) -> None:
 @example(2**64 + 3)
 @example(2**65 - 1)
 def test_a_text_becomes_the_nearest_number(exact: Decimal | int) -> None:
-    held = long_double.parse(f"{exact:f}".encode() if isinstance(exact, Decimal) else b"%d" % exact)
-    assert abs(held.mantissa) < 2**64
-    step = Fraction(2) ** held.exponent
-    error = abs(held.mantissa * step - Fraction(exact))
+    text = f"{exact:f}".encode() if isinstance(exact, Decimal) else b"%d" % exact
+    mantissa, exponent = long_double.parse(text)
+    assert abs(mantissa) < 2**64
+    step = Fraction(2) ** exponent
+    error = abs(mantissa * step - Fraction(exact))
     assert error <= step / 2
     if error == step / 2:
-        assert held.mantissa % 2 == 0
+        assert mantissa % 2 == 0
     # All 64 bits are used where any are lost.
-    assert error == 0 or abs(held.mantissa) >= 2**63
+    assert error == 0 or abs(mantissa) >= 2**63
 
 
 def test_a_huge_exponent_is_handled_at_once() -> None:
@@ -309,6 +310,12 @@ def test_a_huge_exponent_is_handled_at_once() -> None:
         with pytest.raises(ValueError):
             long_double.parse(text)
     assert long_double.parse(b"0e" + b"9" * 5000) == long_double.ZERO
+
+
+def test_numbers_may_have_more_digits_than_python_converts() -> None:
+    text = long_double.to_text(long_double.parse(b"0x1p16000"))
+    assert Decimal(text.decode()) == 2**16000
+    assert long_double.parse(text) == (2**63, 16000 - 63)
 
 
 # -- LCS -------------------------------------------------------------------------------------------
@@ -343,7 +350,7 @@ def test_lcs_agrees_with_a_reference_implementation(first: bytes, second: bytes)
     length, places = lcs_model(first, second)
     assert common_length(first, second) == length
     runs = common_runs(first, second)
-    flat = [(run.first + n, run.second + n) for run in runs for n in reversed(range(run.size))]
+    flat = [(one + n, other + n) for one, other, size in runs for n in reversed(range(size))]
     assert flat == places
 
 
@@ -363,4 +370,4 @@ def test_lcs_refuses_a_table_beyond_the_limit(server: InProcess) -> None:
     assert refused(server.ask(b"LCS", b"a", b"b")).startswith("ERR Insufficient memory")
     server.ask(b"SET", b"a", b"x" * 11_583)
     assert server.ask(b"LCS", b"a", b"b", b"LEN") == 11_583
-    assert common_runs(b"x" * 11_583, b"x" * 11_584) == [Match(0, 1, 11_583)]
+    assert common_runs(b"x" * 11_583, b"x" * 11_584) == [(0, 1, 11_583)]

@@ -18,6 +18,8 @@ Threading: pure functions.
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from marram.commands.grammar import declare
@@ -29,13 +31,8 @@ from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _CELL_BYTES: Final = 4
 
-
-class Match(NamedTuple):
-    """A run of bytes common to both strings: its offset in each, and its size."""
-
-    first: int
-    second: int
-    size: int
+Run = tuple[int, int, int]
+"""A run of bytes common to both strings: its offset in each, and its size."""
 
 
 class _Options(NamedTuple):
@@ -60,9 +57,9 @@ def lcs(reader: KeyspaceReader, args: Args) -> Reply:
         return common_length(first, second)
     matches = common_runs(first, second)
     if not options.indexes:
-        return b"".join(first[run.first : run.first + run.size] for run in reversed(matches))
-    shown = [_shown(run, options.with_sizes) for run in matches if run.size >= options.min_size]
-    return {b"matches": shown, b"len": sum(run.size for run in matches)}
+        return b"".join([first[at : at + size] for at, _, size in reversed(matches)])
+    shown = [_shown(run, options.with_sizes) for run in matches if run[2] >= options.min_size]
+    return {b"matches": shown, b"len": sum(size for _, _, size in matches)}
 
 
 def _options(args: Args) -> _Options:
@@ -86,14 +83,10 @@ def _options(args: Args) -> _Options:
     return _Options(length, indexes, with_sizes, min_size)
 
 
-def _shown(run: Match, with_size: bool) -> list[Reply]:
-    places: list[Reply] = [
-        [run.first, run.first + run.size - 1],
-        [run.second, run.second + run.size - 1],
-    ]
-    if with_size:
-        places.append(run.size)
-    return places
+def _shown(run: Run, with_size: bool) -> list[Reply]:
+    first, second, size = run
+    places: list[Reply] = [[first, first + size - 1], [second, second + size - 1]]
+    return [*places, size] if with_size else places
 
 
 # -- the algorithm ---------------------------------------------------------------------------------
@@ -101,72 +94,58 @@ def _shown(run: Match, with_size: bool) -> list[Reply]:
 
 def common_length(first: bytes, second: bytes) -> int:
     """The length of the longest common subsequence."""
-    short, long = sorted((first, second), key=len)
-    full = (1 << len(long)) - 1
-    row = full
-    places = _ByteMasks(long)
-    for byte in short:
-        row = _next_row(row, places.of(byte), full)
-    return (row ^ full).bit_count()
+    shorter, longer = sorted((first, second), key=len)
+    return len(longer) - deque(_rows(shorter, longer), 1)[0].bit_count()
 
 
-def common_runs(first: bytes, second: bytes) -> list[Match]:
+def common_runs(first: bytes, second: bytes) -> list[Run]:
     """The longest common subsequence that Redis would choose, as runs, the last one first."""
     # Use one row for each byte of the shorter string. A few wide integers are faster than many
     # narrow ones.
     if len(first) <= len(second):
-        return _runs(_walk(first, second, rows_are_first=True))
-    return _runs(_walk(second, first, rows_are_first=False))
+        return _walk(first, second, rows_are_first=True)
+    return [(column, at, size) for at, column, size in _walk(second, first, rows_are_first=False)]
 
 
-class _ByteMasks:
-    """The positions of each byte in a string as a bit mask, computed on first use."""
+def _rows(shorter: bytes, longer: bytes) -> Iterator[int]:
+    """Yield the table's rows, from that of the empty string on.
 
-    def __init__(self, string: bytes) -> None:
-        self._reversed = string[::-1]
-        self._known: dict[int, int] = {}
-
-    def of(self, byte: int) -> int:
-        """Bit p is set where string[p] is the byte."""
-        places = self._known.get(byte)
-        if places is None:
-            digits = bytearray(b"0" * 256)
-            digits[byte] = ord("1")
-            text = self._reversed.translate(bytes(digits))
-            places = self._known[byte] = int(text or b"0", 2)
-        return places
-
-
-def _next_row(row: int, places: int, full: int) -> int:
-    """Compute the next row. A bit is clear where the length exceeds that of the column before."""
-    hit = row & places
-    return ((row + hit) | (row - hit)) & full
+    A bit is clear where the length exceeds that of the column before.
+    """
+    # Bit p of a byte's mask is set where longer[p] is that byte.
+    backwards = longer[::-1]
+    masks = {
+        byte: int(backwards.translate(b"0" * byte + b"1" + b"0" * (255 - byte)), 2)
+        for byte in set(shorter)
+    }
+    row = full = _ones(len(longer))
+    yield row
+    for byte in shorter:
+        hit = row & masks[byte]
+        row = ((row + hit) | (row - hit)) & full
+        yield row
 
 
-def _walk(short: bytes, long: bytes, *, rows_are_first: bool) -> list[tuple[int, int]]:
-    """Build the table and walk back: the matches as (offset in first, offset in second)."""
-    full = (1 << len(long)) - 1
-    places = _ByteMasks(long)
-    rows = [full]
-    for byte in short:
-        rows.append(_next_row(rows[-1], places.of(byte), full))
-    found: list[tuple[int, int]] = []
-    column = len(long)
-    at = len(short)
+def _walk(shorter: bytes, longer: bytes, rows_are_first: bool) -> list[Run]:
+    """Build the table and walk back. The runs' offsets are those in `shorter` and in `longer`."""
+    rows = list(_rows(shorter, longer))
+    found: list[Run] = []
+    column = len(longer)
+    at = len(shorter)
     while at and column:
         # Move left in this row until a byte matches, or until Redis's walk would move up a row.
         # If the rows are the first string's, it does so where a cell exceeds its left neighbour.
         # If they are the second's, it does so where a cell does not exceed the one above.
-        stays = rows[at] if rows_are_first else _gains(rows[at - 1] ^ rows[at], len(long))
-        leaves = ~stays & ((1 << column) - 1)
-        stop = leaves.bit_length()
-        match = long.rfind(short[at - 1], 0, column)
-        at -= 1
-        if match >= 0 and match + 1 >= stop:
-            found.append((at, match) if rows_are_first else (match, at))
-            column = match
-        else:
-            column = stop
+        stays = rows[at] if rows_are_first else _gains(rows[at - 1] ^ rows[at], column)
+        stop = (~stays & _ones(column)).bit_length()
+        match = longer.rfind(shorter[at - 1], 0, column)
+        if match < 0 or match + 1 < stop:
+            at, column = at - 1, stop
+            continue
+        end, column = at, match + 1
+        while at and column and shorter[at - 1] == longer[column - 1]:
+            at, column = at - 1, column - 1
+        found.append((at, column, end - at))
     return found
 
 
@@ -176,7 +155,7 @@ def _gains(changed: int, columns: int) -> int:
     changed: the columns in which the length increases in just one of the two rows. The difference
     in a column is the parity of these bits up to that column, which is a prefix XOR.
     """
-    full = (1 << columns) - 1
+    full = _ones(columns)
     shift = 1
     while shift < columns:
         changed = (changed ^ (changed << shift)) & full
@@ -184,15 +163,9 @@ def _gains(changed: int, columns: int) -> int:
     return changed
 
 
-def _runs(places: list[tuple[int, int]]) -> list[Match]:
-    """Join matches that are adjacent in both strings into runs, still the last one first."""
-    runs: list[Match] = []
-    for first, second in places:
-        if runs and runs[-1].first == first + 1 and runs[-1].second == second + 1:
-            runs[-1] = Match(first, second, runs[-1].size + 1)
-        else:
-            runs.append(Match(first, second, 1))
-    return runs
+def _ones(count: int) -> int:
+    """The mask of the first `count` columns."""
+    return (1 << count) - 1
 
 
 COMMANDS: Final = (

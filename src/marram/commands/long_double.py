@@ -17,7 +17,7 @@ Threading: pure functions.
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple
+from typing import Final
 
 _MANTISSA_BITS: Final = 64
 _MIN_EXPONENT: Final = -16445  # the exponent of a subnormal number's lowest bit
@@ -28,22 +28,21 @@ _FAR: Final = 50_000
 
 _DECIMALS: Final = 17
 _SCALE: Final = 10**_DECIMALS
+# Python converts between integers and texts only up to a limit, which is at least 640 digits.
+_CHUNK_DIGITS: Final = 600
+_CHUNK: Final = 10**_CHUNK_DIGITS
 
-_DECIMAL: Final = re.compile(rb"([+-]?)([0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE]([+-]?[0-9]+))?")
+# The groups are the sign, the digits before and after the point, and the power.
+_DECIMAL: Final = re.compile(rb"([+-]?)(?=\.?[0-9])([0-9]*+)\.?([0-9]*+)(?:[eE]([+-]?[0-9]+))?")
 _HEX: Final = re.compile(
-    rb"([+-]?)0[xX]([0-9a-fA-F]+\.?[0-9a-fA-F]*|\.[0-9a-fA-F]+)(?:[pP]([+-]?[0-9]+))?"
+    rb"([+-]?)0x(?=\.?[0-9a-f])([0-9a-f]*+)\.?([0-9a-f]*+)(?:p([+-]?[0-9]+))?", re.IGNORECASE
 )
 _INFINITE: Final = re.compile(rb"[+-]?inf(inity)?", re.IGNORECASE)
 
+Number = tuple[int, int]
+"""(mantissa, exponent)."""
 
-class Number(NamedTuple):
-    """mantissa * 2**exponent."""
-
-    mantissa: int
-    exponent: int
-
-
-ZERO: Final = Number(0, 0)
+ZERO: Final = 0, 0
 
 
 class Infinite(ValueError):
@@ -58,112 +57,93 @@ def parse(text: bytes) -> Number:
     """
     if len(text) > _MAX_TEXT_BYTES:
         raise ValueError("too long")
-    if match := _DECIMAL.fullmatch(text):
-        from decimal import Decimal
-
-        sign, digits, power = match.groups()
-        numerator, denominator = Decimal(digits.decode("ascii")).as_integer_ratio()
-        number = _scaled(numerator, denominator, 10, power)
-    elif match := _HEX.fullmatch(text):
-        sign, digits, power = match.groups()
-        whole, _, fraction = digits.partition(b".")
-        number = _scaled(int(whole + fraction, 16), 16 ** len(fraction), 2, power)
-    elif _INFINITE.fullmatch(text):
-        raise Infinite
-    else:
-        raise ValueError("not a number")
-    return Number(-number.mantissa, number.exponent) if sign == b"-" else number
-
-
-def of_float(value: float) -> Number:
-    """Convert a finite float exactly."""
-    numerator, denominator = value.as_integer_ratio()  # the denominator is a power of two
-    return Number(numerator, 1 - denominator.bit_length())
-
-
-def whole(value: float) -> int:
-    """Cast a float to a signed 64-bit integer as C does: out of range, the result is -2**63."""
-    return int(value) if abs(value) < 1 << 63 else -1 << 63
-
-
-def add(one: Number, other: Number) -> Number:
-    """Their sum. Raises Infinite."""
-    exponent = min(one.exponent, other.exponent)
-    total = (one.mantissa << (one.exponent - exponent)) + (
-        other.mantissa << (other.exponent - exponent)
-    )
-    if exponent >= 0:
-        return _rounded(total << exponent, 1)
-    return _rounded(total, 1 << -exponent)
-
-
-def to_text(number: Number) -> bytes:
-    """Format a number: at most 17 decimals, no trailing zeros, no exponent, no negative zero."""
-    from decimal import Decimal
-
-    mantissa, exponent = number
-    scaled = abs(mantissa) * _SCALE
-    if exponent >= 0:
-        scaled <<= exponent
-    else:
-        scaled = _divided(scaled, 1 << -exponent)
-    # Format through Decimal, because Python refuses to print integers of more than 4300 digits.
-    digits = str(Decimal(scaled)).rjust(_DECIMALS + 1, "0")
-    text = f"{digits[:-_DECIMALS]}.{digits[-_DECIMALS:]}".rstrip("0").rstrip(".")
-    return (f"-{text}" if mantissa < 0 and scaled else text).encode("ascii")
-
-
-def _scaled(numerator: int, denominator: int, radix: int, power: bytes | None) -> Number:
-    """numerator / denominator * radix**power, rounded; ValueError where it is out of range."""
-    if numerator == 0:
+    match = _DECIMAL.fullmatch(text) or _HEX.fullmatch(text)
+    if match is None:
+        raise Infinite if _INFINITE.fullmatch(text) else ValueError("not a number")
+    sign, before, after, power = match.groups()
+    is_hex = match.re is _HEX
+    mantissa = int(before + after, 16) if is_hex else _integer(before + after)
+    if not mantissa:
         return ZERO
-    if power is not None:
-        digits = power.lstrip(b"+-").lstrip(b"0")
-        size = int(digits or b"0") if len(digits) < 6 else _FAR
-        if size >= _FAR:
-            raise ValueError("out of range")
-        if power.startswith(b"-"):
-            denominator *= radix**size
-        else:
-            numerator *= radix**size
+    exponent = 0 if power is None else _power(power)
+    if is_hex:
+        exponent -= 4 * len(after)
+    else:
+        mantissa, exponent = _in_binary(mantissa, exponent - len(after))
     try:
-        number = _rounded(numerator, denominator)
+        number = _rounded(-mantissa if sign == b"-" else mantissa, exponent)
     except Infinite:
         raise ValueError("out of range") from None
-    if number.mantissa == 0:
+    if not number[0]:
         raise ValueError("out of range")
     return number
 
 
-def _rounded(numerator: int, denominator: int) -> Number:
-    """The nearest number to a quotient. Raises Infinite."""
-    size = abs(numerator)
-    # The difference of the bit lengths is the quotient's bit length, or one less.
-    bits = size.bit_length() - denominator.bit_length()
-    if _divides(size, denominator, bits):
-        bits += 1
-    exponent = max(bits - _MANTISSA_BITS, _MIN_EXPONENT)
-    if exponent >= 0:
-        mantissa = _divided(size, denominator << exponent)
-    else:
-        mantissa = _divided(size << -exponent, denominator)
-    if mantissa >> _MANTISSA_BITS:  # rounded up to 2**64
-        mantissa >>= 1
-        exponent += 1
-    if mantissa.bit_length() + exponent > _MAX_BITS:
-        raise Infinite
-    return Number(-mantissa if numerator < 0 else mantissa, exponent)
+def whole(value: float) -> int:
+    """Cast a float to a signed 64-bit integer as C does: out of range, the result is -2**63."""
+    return int(value) if abs(value) < 2**63 else -(2**63)
 
 
-def _divides(size: int, denominator: int, power: int) -> bool:
-    """Whether size / denominator >= 2**power."""
+def add(one: Number, other: Number) -> Number:
+    """Their sum. Raises Infinite."""
+    exponent = min(one[1], other[1])
+    return _rounded((one[0] << (one[1] - exponent)) + (other[0] << (other[1] - exponent)), exponent)
+
+
+def to_text(number: Number) -> bytes:
+    """Format a number: at most 17 decimals, no trailing zeros, no exponent, no negative zero."""
+    mantissa, exponent = number
+    scaled = abs(mantissa) * _SCALE
+    scaled = scaled << exponent if exponent >= 0 else _shifted(scaled, -exponent)
+    digits = _digits(scaled).zfill(_DECIMALS)
+    before, after = digits[:-_DECIMALS] or b"0", digits[-_DECIMALS:].rstrip(b"0")
+    text = before + b"." + after if after else before
+    return b"-" + text if mantissa < 0 and scaled else text
+
+
+def _integer(digits: bytes) -> int:
+    if len(digits) <= _CHUNK_DIGITS:
+        return int(digits)
+    return _integer(digits[:-_CHUNK_DIGITS]) * _CHUNK + int(digits[-_CHUNK_DIGITS:])
+
+
+def _digits(number: int) -> bytes:
+    if number < _CHUNK:
+        return b"%d" % number
+    return _digits(number // _CHUNK) + _digits(number % _CHUNK).zfill(_CHUNK_DIGITS)
+
+
+def _power(text: bytes) -> int:
+    """Parse the number after an "e" or a "p". Raises ValueError if it is far out of range."""
+    size = _integer(text.lstrip(b"+-"))
+    if size >= _FAR:
+        raise ValueError("out of range")
+    return -size if text.startswith(b"-") else size
+
+
+def _in_binary(digits: int, power: int) -> Number:
+    """Return a mantissa of any size and an exponent that round like digits * 10**power."""
     if power >= 0:
-        return size >= denominator << power
-    return size << -power >= denominator
+        return digits * 5**power, power
+    divisor = 5**-power
+    # Compute more bits than are kept, and a last one that says whether anything is left over.
+    shift = max(0, _MANTISSA_BITS + 2 + divisor.bit_length() - digits.bit_length())
+    quotient, rest = divmod(digits << shift, divisor)
+    return quotient << 1 | (1 if rest else 0), power - shift - 1
 
 
-def _divided(size: int, divisor: int) -> int:
-    """size / divisor to the nearest integer, ties to even."""
-    quotient, rest = divmod(size, divisor)
-    rest *= 2
-    return quotient + (rest > divisor or (rest == divisor and quotient & 1))
+def _rounded(mantissa: int, exponent: int) -> Number:
+    """The nearest Number, for a mantissa of any size. Raises Infinite."""
+    excess = max(mantissa.bit_length() - _MANTISSA_BITS, _MIN_EXPONENT - exponent)
+    if excess > 0:
+        mantissa, exponent = _shifted(mantissa, excess), exponent + excess
+    bits = mantissa.bit_length()
+    if bits + exponent > _MAX_BITS:
+        raise Infinite
+    # Rounding up may have given 2**64.
+    return (mantissa, exponent) if bits <= _MANTISSA_BITS else (mantissa >> 1, exponent + 1)
+
+
+def _shifted(number: int, bits: int) -> int:
+    """number / 2**bits to the nearest integer, ties to even."""
+    return (number + (1 << (bits - 1)) - 1 + (number >> bits & 1)) >> bits
