@@ -74,6 +74,7 @@ MODULES: Final = (
     "marram.commands.glob",
     "marram.commands.hashes",
     "marram.commands.hll_registers",
+    "marram.commands.hyperloglog",
     "marram.commands.keys",
     "marram.commands.lcs",
     "marram.commands.lists",

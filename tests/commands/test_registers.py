@@ -15,8 +15,8 @@ from marram.commands.hll_registers import (
     Damaged,
     Sketch,
     estimate,
-    highest,
     is_dense,
+    merge,
     registers_of,
 )
 from marram.foundation.coding.batch import PATCH
@@ -47,10 +47,16 @@ def test_registers_hold_the_greatest_value_they_were_given(reach: int, most: int
 
 
 @given(st.lists(st.tuples(st.integers(0, 63), st.integers(0, 63)), max_size=50))
-def test_highest_is_the_maximum_of_each_two(pairs: list[tuple[int, int]]) -> None:
+def test_a_merge_keeps_the_maximum_of_each_two(pairs: list[tuple[int, int]]) -> None:
     rest = bytes(REGISTERS - len(pairs))
     first, second = (bytes(pair[side] for pair in pairs) + rest for side in (0, 1))
-    assert highest(first, second) == bytes(map(max, first, second))
+    sketch = Sketch(EMPTY)
+    sketch.raise_all(second)
+    for _ in ("sparse, if its values allow that", "dense"):
+        merged = bytearray(first)
+        merge(merged, bytes(sketch.data))
+        assert merged == bytes(map(max, first, second))
+        sketch.make_dense()
 
 
 def test_an_estimate_is_right_to_a_few_percent() -> None:

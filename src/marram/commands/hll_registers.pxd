@@ -2,10 +2,14 @@
 
 cimport cython
 
+from marram.foundation.native.bytewise cimport histogram, skip
+
 cdef Py_ssize_t _REGISTERS, _HEADER_BYTES
 cdef int _HASH_BITS, _LONG_ZEROS, _VALUE, _SPARSE_VALUE_MAX, _RUN_MAX, _ZEROS_MAX, _JOINED_OPCODES
 cdef unsigned long long _SEED, _FACTOR, _WORD
 
+cpdef bint is_sketch(bytes value) except -1
+cpdef bint is_dense(value) except -1
 
 @cython.locals(
     size=Py_ssize_t, whole=Py_ssize_t, at=Py_ssize_t, found="unsigned long long",
@@ -16,17 +20,26 @@ cdef unsigned long long _hash(bytes data) except? 1
 @cython.locals(word="unsigned long long", place=Py_ssize_t)
 cdef unsigned long long _word(bytes data, Py_ssize_t start, Py_ssize_t stop) except? 1
 
-@cython.locals(
-    found=bytearray, at=Py_ssize_t, end=Py_ssize_t, first=Py_ssize_t, span=Py_ssize_t, opcode=int,
-    index=Py_ssize_t,
-)
 cpdef bytes registers_of(bytes value)
 
 @cython.locals(
-    ours="const unsigned char*", theirs="const unsigned char*", found=bytearray,
-    higher="unsigned char*", index=Py_ssize_t,
+    at=Py_ssize_t, end=Py_ssize_t, first=Py_ssize_t, span=Py_ssize_t, opcode=int, index=Py_ssize_t
 )
-cpdef bytes highest(bytes first, bytes second)
+cpdef merge(bytearray registers, bytes value)
+
+@cython.locals(
+    ours="unsigned char*", theirs="const unsigned char*", index=Py_ssize_t, at=Py_ssize_t, four=int,
+    place=int,
+)
+cdef _merge_dense(bytearray registers, bytes value)
+
+cpdef cached(bytes value)
+
+@cython.locals(counts=list, total=double, value=int)
+cpdef estimate(bytes registers)
+
+@cython.locals(factor=double, found=double, before=double)
+cdef double _sigma(double share) except? -1
 
 
 @cython.final
@@ -42,7 +55,7 @@ cdef class Sketch:
     )
     cpdef bint add(self, elements) except -1
 
-    @cython.locals(index=Py_ssize_t, value=int)
+    @cython.locals(index=Py_ssize_t)
     cpdef raise_all(self, bytes registers)
 
     @cython.locals(data=bytearray, found=int, at=Py_ssize_t, shift=int, pair=int, before=int)

@@ -32,6 +32,7 @@ from math import inf, sqrt
 from typing import Final
 
 from marram.errors import Error
+from marram.foundation.native.bytewise import histogram, skip
 from marram.foundation.thresholds import DEFAULT_THRESHOLDS
 
 if False:  # only Cython takes this branch; see foundation/interpreted.py
@@ -120,6 +121,15 @@ def registers_of(value: bytes) -> bytes:
     if is_dense(value):
         return b64encode(value[: _HEADER_BYTES - 1 : -1])[::-1].translate(_VALUES_OF_DIGITS)
     found = bytearray(_REGISTERS)
+    merge(found, value)
+    return bytes(found)
+
+
+def merge(registers: bytearray, value: bytes) -> None:
+    """Raise each of the registers to at least that of a HyperLogLog. Raises Damaged."""
+    if is_dense(value):
+        _merge_dense(registers, value)
+        return
     at, end, first = _HEADER_BYTES, len(value), 0
     while at < end and first < _REGISTERS:
         opcode = value[at]
@@ -127,7 +137,7 @@ def registers_of(value: bytes) -> bytes:
         if opcode >= _VALUE:
             span = (opcode & 3) + 1
             for index in range(first, min(first + span, _REGISTERS)):
-                found[index] = (opcode >> 2 & 31) + 1
+                registers[index] = max(registers[index], (opcode >> 2 & 31) + 1)
         elif opcode < _LONG_ZEROS:
             span = opcode + 1
         elif at < end:
@@ -138,27 +148,27 @@ def registers_of(value: bytes) -> bytes:
         first += span
     if at != end or first != _REGISTERS:
         raise Damaged("the runs must add up to 16384 registers")
-    return bytes(found)
 
 
 _HIGH_BITS: Final = int.from_bytes(b"\x80" * REGISTERS, "little")
 
 
-def highest(first: bytes, second: bytes) -> bytes:
-    """The maximum of each pair of registers."""
-    assert len(first) == len(second) == _REGISTERS
+def _merge_dense(registers: bytearray, value: bytes) -> None:
+    assert len(registers) == _REGISTERS and len(value) == _DENSE_BYTES
     if cython.compiled:
-        found = bytearray(_REGISTERS)
-        ours, theirs, higher = first, second, found
-        for index in range(_REGISTERS):
-            higher[index] = max(ours[index], theirs[index])
-        return bytes(found)
+        ours, theirs = registers, value
+        for index in range(0, _REGISTERS, 4):
+            at = _HEADER_BYTES + (index >> 2) * 3
+            four = theirs[at] | theirs[at + 1] << 8 | theirs[at + 2] << 16
+            for place in range(4):
+                ours[index + place] = max(ours[index + place], four >> 6 * place & 63)
+        return
     # Compare all registers at once, as two integers of 16 KiB. Interpreted, the loop above would
     # take a hundred times longer.
-    left, right = int.from_bytes(first, "little"), int.from_bytes(second, "little")
+    left, right = int.from_bytes(registers, "little"), int.from_bytes(registers_of(value), "little")
     no_less = (left | _HIGH_BITS) - right & _HIGH_BITS
     chosen = no_less - (no_less >> 7)
-    return (right ^ (left ^ right) & chosen).to_bytes(REGISTERS, "little")
+    registers[:] = (right ^ (left ^ right) & chosen).to_bytes(REGISTERS, "little")
 
 
 def cached(value: bytes) -> int | None:
@@ -170,15 +180,10 @@ def cached(value: bytes) -> int | None:
 
 def estimate(registers: bytes) -> int:
     """Estimate the number of distinct elements from the registers; in [0, 2**63]."""
-    counts = []
-    # Each pass removes the registers with one value, so it is about half as long as the last.
-    for value in range(_HASH_BITS + 2):
-        rest = registers.translate(None, bytes((value,)))
-        counts.append(len(registers) - len(rest))
-        registers = rest
+    counts = histogram(registers, _HASH_BITS + 2)
     total = REGISTERS * _tau((REGISTERS - counts[_HASH_BITS + 1]) / REGISTERS)
     for value in range(_HASH_BITS, 0, -1):
-        total = (total + counts[value]) * 0.5
+        total = (total + float(counts[value])) * 0.5
     total += REGISTERS * _sigma(counts[0] / REGISTERS)
     if not total:
         # All registers are saturated. Return what C's cast of infinity gives in Redis.
@@ -261,13 +266,13 @@ class Sketch:
 
     def raise_all(self, registers: bytes) -> None:
         """Set the registers to these values, none of which may be lower. Raises Damaged."""
-        for index in range(_REGISTERS):
-            value = registers[index]
-            if value:
-                if is_dense(self.data):
-                    self._fill(registers)
-                    return
-                self.raise_to(index, value)
+        index = skip(registers, 0, 0, _REGISTERS)
+        while index < _REGISTERS:
+            if is_dense(self.data):
+                self._fill(registers)
+                return
+            self.raise_to(index, registers[index])
+            index = skip(registers, 0, index + 1, _REGISTERS)
 
     def raise_to(self, index: int, value: int) -> bool:
         """Raise a register to at least `value`; return whether it changed. Raises Damaged."""

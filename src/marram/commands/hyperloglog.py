@@ -18,10 +18,9 @@ from marram.commands.hll_registers import (
     Sketch,
     cached,
     estimate,
-    highest,
     is_dense,
     is_sketch,
-    registers_of,
+    merge,
 )
 from marram.commands.spec import Args, Command, CommandError, Events
 from marram.commands.values import string_entry, write
@@ -65,7 +64,9 @@ def pfcount(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     found = cached(entry.value)
     if found is not None:
         return found
-    found = estimate(_registers(entry))
+    merged = bytearray(REGISTERS)
+    _merge(merged, entry)
+    found = estimate(bytes(merged))
     kept = patch(reader.keyspace, args[1], ESTIMATE_AT, found.to_bytes(8, "little"))
     return Batch(_signed(found), [kept])
 
@@ -93,25 +94,25 @@ def _sketch_at(reader: KeyspaceReader, key: bytes) -> Entry | None:
     return entry
 
 
-def _registers(entry: Entry) -> bytes:
-    try:
-        return registers_of(entry.value)
-    except Damaged:
-        raise CommandError(_DAMAGED) from None
-
-
 def _union(reader: KeyspaceReader, keys: Args) -> tuple[bytes, bool]:
     """Return the merged registers of all keys, and whether any of the keys is dense.
 
     Raises CommandError, WrongType.
     """
-    found, is_any_dense = bytes(REGISTERS), False
+    found, is_any_dense = bytearray(REGISTERS), False
     for key in keys:
         entry = _sketch_at(reader, key)
         if entry is not None:
-            found = highest(found, _registers(entry))
+            _merge(found, entry)
             is_any_dense |= is_dense(entry.value)
-    return found, is_any_dense
+    return bytes(found), is_any_dense
+
+
+def _merge(registers: bytearray, entry: Entry) -> None:
+    try:
+        merge(registers, entry.value)
+    except Damaged:
+        raise CommandError(_DAMAGED) from None
 
 
 def _signed(number: int) -> int:
