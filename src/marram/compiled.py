@@ -85,6 +85,7 @@ MODULES: Final = (
     "marram.commands.scores",
     "marram.commands.sets",
     "marram.commands.sorted_sets",
+    "marram.commands.sorting",
     "marram.commands.spec",
     "marram.commands.steps",
     "marram.commands.stream_ids",

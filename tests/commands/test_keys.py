@@ -275,3 +275,10 @@ def test_a_key_expired_in_another_keyspace_is_reported_there(server: InProcess) 
     server.now_ms += 1
     assert server.ask(b"MOVE", b"a", b"4") == 1
     assert server.reader.expired == [(4, b"a")]
+
+
+def test_the_limit_of_a_sort_may_end_beyond_64_bits(server: InProcess) -> None:
+    server.ask(b"RPUSH", b"a", b"3", b"1", b"2")
+    most = b"%d" % (2**63 - 1)
+    assert server.ask(b"SORT", b"a", b"LIMIT", b"1", most) == [b"2", b"3"]
+    assert server.ask(b"SORT", b"a", b"LIMIT", most, most) == []

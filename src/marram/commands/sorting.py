@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from marram.commands.elements import store
 from marram.commands.grammar import declare
@@ -20,6 +20,7 @@ from marram.commands.spec import (
     Events,
     KeyRange,
     KeySpec,
+    following,
     integer,
 )
 from marram.foundation.coding.batch import Batch
@@ -29,61 +30,45 @@ from marram.foundation.protocol.replies import Reply
 from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _NO_NUMBER: Final = "ERR One or more scores can't be converted into double"
-_FIRST: Final = b""
 
 
-class _Options(NamedTuple):
-    """The parsed options of SORT.
+class _Options:
+    """The parsed options of SORT. Raises CommandError.
 
     by: the pattern of the keys that hold the weights; None to sort by the elements themselves.
+    keeps_order: BY names a constant key, which means: do not sort.
     gets: the patterns of what to return for each element. target: the key after STORE.
     """
 
-    by: bytes | None = None
-    gets: tuple[bytes, ...] = ()
-    offset: int = 0
-    limit: int = -1
-    is_descending: bool = False
-    is_alphabetic: bool = False
-    target: bytes | None = None
-
-    @property
-    def keeps_order(self) -> bool:
-        """Whether BY names a constant key, which means: do not sort."""
-        return self.by is not None and b"*" not in self.by
-
-
-def _options(args: Args) -> _Options:
-    found, can_store = _Options(), args[0].upper() == b"SORT"
-    words = iter(args[2:])
-    for given in words:
-        option = given.upper()
-        if option in (b"ASC", b"DESC"):
-            found = found._replace(is_descending=option == b"DESC")
-            continue
-        if option == b"ALPHA":
-            found = found._replace(is_alphabetic=True)
-            continue
-        operand = next(words, None)
-        if operand is None:
-            raise CommandError(SYNTAX)
-        if option == b"BY":
-            found = found._replace(by=operand)
-        elif option == b"GET":
-            found = found._replace(gets=(*found.gets, operand))
-        elif option == b"STORE" and can_store:
-            found = found._replace(target=operand)
-        elif option == b"LIMIT" and (count := next(words, None)) is not None:
-            found = found._replace(offset=integer(operand), limit=integer(count))
-        else:
-            raise CommandError(SYNTAX)
-    return found
+    def __init__(self, args: Args) -> None:
+        self.by: bytes | None = None
+        self.gets: list[bytes] = []
+        self.target: bytes | None = None
+        self.offset, self.limit = 0, -1
+        self.is_descending = self.is_alphabetic = self.keeps_order = False
+        words = iter(args[2:])
+        for given in words:
+            option = given.upper()
+            if option in (b"ASC", b"DESC"):
+                self.is_descending = option == b"DESC"
+            elif option == b"ALPHA":
+                self.is_alphabetic = True
+            elif option == b"BY":
+                self.by = following(words)
+                self.keeps_order = b"*" not in self.by
+            elif option == b"GET":
+                self.gets.append(following(words))
+            elif option == b"STORE" and args[0].upper() == b"SORT":
+                self.target = following(words)
+            elif option == b"LIMIT":
+                offset, count = following(words), following(words)
+                self.offset, self.limit = integer(offset), integer(count)
+            else:
+                raise CommandError(SYNTAX)
 
 
-def _elements(
-    reader: KeyspaceReader, key: bytes, *, is_descending: bool, keeps_order: bool
-) -> list[bytes]:
-    """Return the elements of the collection at a key. Raises WrongType."""
+def _elements(reader: KeyspaceReader, key: bytes, options: _Options) -> list[bytes]:
+    """Return the elements of the collection at a key, in the order asked for. Raises WrongType."""
     entry = reader.stored(key)
     if entry is None:
         return []
@@ -91,24 +76,34 @@ def _elements(
         raise WrongType
     collection: Any = reader.collection(key, entry[2])
     if collection.type == SET:
-        return collection.names()  # type: ignore[no-any-return]
-    if collection.type == LIST:
-        elements: list[bytes] = collection.slice(0, collection.count())
+        elements: list[bytes] = collection.names()
+    elif collection.type == LIST:
+        elements = collection.slice(0, collection.count())
     else:
         elements = collection.members(0, collection.count())
-    return elements[::-1] if keeps_order and is_descending else elements
+    if not options.keeps_order:
+        return _in_order(reader, elements, options)
+    if collection.type == SET:
+        # A set has no order, but scripts need a deterministic result.
+        elements.sort()
+    return elements[::-1] if options.is_descending else elements
 
 
-def _looked_up(reader: KeyspaceReader, pattern: bytes, element: bytes) -> bytes | None:
-    """Return the value that a pattern ("#", "weight_*", "object_*->field") names for an element."""
+def _looked_up(reader: KeyspaceReader, pattern: bytes, elements: list[bytes]) -> list[bytes | None]:
+    """Return the values that a pattern ("#", "weight_*", "object_*->field") names for elements."""
     if pattern == b"#":
-        return element
+        return list(elements)
     before, star, after = pattern.partition(b"*")
     if not star:
-        return None
-    name, arrow, field = after.partition(b"->")
-    key = before + element + (name if arrow and field else after)
-    if arrow and field:
+        return [None] * len(elements)
+    name, _, field = after.partition(b"->")
+    after = name if field else after
+    return [_value_at(reader, before + element + after, field) for element in elements]
+
+
+def _value_at(reader: KeyspaceReader, key: bytes, field: bytes) -> bytes | None:
+    """A hash's field; or a string, if `field` is empty. None if the key has another type."""
+    if field:
         try:
             collection = reader.collection(key, HASH)
         except WrongType:
@@ -119,21 +114,17 @@ def _looked_up(reader: KeyspaceReader, pattern: bytes, element: bytes) -> bytes 
 
 
 def _in_order(reader: KeyspaceReader, elements: list[bytes], options: _Options) -> list[bytes]:
-    weights: list[bytes | None] = list(elements)
-    if options.by is not None:
-        weights = [_looked_up(reader, options.by, element) for element in elements]
+    if options.is_alphabetic and options.by is None:
+        return sorted(elements, reverse=options.is_descending)
+    weights = elements if options.by is None else _looked_up(reader, options.by, elements)
+    ranked: list[Any]
     if options.is_alphabetic:
         # An element whose BY key has no value sorts first.
-        ranked: list[Any] = [
-            ((weight is not None, weight or _FIRST), element)
-            for weight, element in zip(weights, elements, strict=True)
-        ]
+        ranked = [(each is not None, each or b"", elements[at]) for at, each in enumerate(weights)]
     else:
-        ranked = [
-            (_number_of(weight), element) for weight, element in zip(weights, elements, strict=True)
-        ]
+        ranked = [(_number_of(each), elements[at]) for at, each in enumerate(weights)]
     ranked.sort(reverse=options.is_descending)
-    return [element for _, element in ranked]
+    return [each[-1] for each in ranked]
 
 
 def _number_of(weight: bytes | None) -> float:
@@ -141,30 +132,20 @@ def _number_of(weight: bytes | None) -> float:
     return score_of(weight.lstrip() or weight, _NO_NUMBER) if weight else 0.0
 
 
-def _is_set(reader: KeyspaceReader, key: bytes) -> bool:
-    entry = reader.stored(key)
-    return entry is not None and not is_string(entry) and entry[2] == SET
-
-
 def sort(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]
     [STORE destination].
     """
-    options = _options(args)
-    elements = _elements(
-        reader, args[1], is_descending=options.is_descending, keeps_order=options.keeps_order
-    )
-    if not options.keeps_order:
-        elements = _in_order(reader, elements, options)
-    elif _is_set(reader, args[1]):
-        # A set has no order, but scripts need a deterministic result.
-        elements.sort(reverse=options.is_descending)
-    start = max(0, options.offset)
-    stop = len(elements) if options.limit < 0 else start + options.limit
-    elements = elements[start:stop]
+    options = _Options(args)
+    elements = _elements(reader, args[1], options)
+    elements = elements[max(0, options.offset) :]
+    if options.limit >= 0:
+        elements = elements[: options.limit]
     found: list[bytes | None] = list(elements)
     if options.gets:
-        found = [_looked_up(reader, get, element) for element in elements for get in options.gets]
+        found *= len(options.gets)
+        for at, get in enumerate(options.gets):
+            found[at :: len(options.gets)] = _looked_up(reader, get, elements)
     if options.target is None:
         return found
     items = [item or b"" for item in found]
