@@ -7,6 +7,7 @@ Threading: pure functions.
 from __future__ import annotations
 
 import re
+from math import inf
 from typing import Final
 
 from marram import compiled
@@ -16,12 +17,12 @@ from marram.foundation.native.elements import Pair
 
 _COMPILED: Final = compiled.state() == "compiled"
 _FLOAT: Final = re.compile(
-    rb"[+-]?(inf(inity)?|([0-9]+\.?[0-9]*|\.[0-9]+)(e[+-]?[0-9]+)?)", re.IGNORECASE
+    rb"[+-]?(?:(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:e[+-]?[0-9]++)?|inf(?:inity)?)", re.IGNORECASE
 )
 _HEX: Final = re.compile(rb"[+-]?0x[0-9a-f]*\.?[0-9a-f]*(p[+-]?[0-9]+)?", re.IGNORECASE)
 _ENDLESS: Final = {b"-inf": float("-inf"), b"+inf": float("inf")}
 _ZERO: Final = re.compile(rb"[^1-9]*(e.*)?", re.IGNORECASE)
-_EXACT: Final = 16  # a double may not hold an integer of this many digits exactly
+_EXACT: Final = 19  # a 64-bit integer may not hold a number of this many digits
 _NO_RANGE: Final = "ERR min or max is not a float"
 _NO_WORDS: Final = "ERR min or max not valid string range item"
 
@@ -36,8 +37,8 @@ def score_of(text: bytes, refusal: str = NOT_A_FLOAT) -> float:
         return _ENDLESS[text]
     if _FLOAT.fullmatch(text):
         found = float(text)
-        is_infinite = found in (float("inf"), float("-inf"))
-        if is_infinite == (b"in" in text.lower()) and (found or _ZERO.fullmatch(text)):
+        # An infinity or a zero must be written as one, and not come from a number out of range.
+        if 0 < abs(found) < inf or (b"in" in text.lower() if found else _ZERO.fullmatch(text)):
             return found
     elif _HEX.fullmatch(text):
         try:
