@@ -78,6 +78,8 @@ cdef bytes _integer(reply)
 cpdef bytes format_double(double number)
 
 cdef _write(list out, reply, int protocol, int depth)
+cdef bytes _head(bytes mark, Py_ssize_t count, int protocol)
+cpdef _write_array(list out, reply, int protocol, int depth)
 @cython.locals(size=Py_ssize_t)
 cpdef _write_bytes(list out, bytes reply, int protocol, int depth)
 cpdef _write_float(list out, double reply, int protocol, int depth)

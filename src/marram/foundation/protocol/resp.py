@@ -524,26 +524,32 @@ def format_double(number: float) -> bytes:
 
 def _write(out: list[bytes], reply: Any, protocol: int, depth: int) -> None:
     kind = type(reply)
-    # HOT: these three frequent types are handled without the lookup in _WRITERS.
+    # HOT: the most frequent types are handled without the lookup in _WRITERS.
     if kind is Bulks:
         _write_packed(out, reply, protocol)
-        return
-    if kind is list and len(reply) < _TABLE_SIZE:
-        _write_items(out, _ARRAY_LINES[len(reply)], reply, protocol, depth)
-        return
-    if kind is float:
+    elif kind is list:
+        _write_array(out, reply, protocol, depth)
+    elif kind is int:
+        out.append(_integer(reply))
+    elif kind is float:
         _write_float(out, reply, protocol, depth)
-        return
-    writer = _WRITERS.get(kind)
-    if writer is None:
-        # Handle subclasses, such as IntEnum, OrderedDict and named tuples.
-        for parent in kind.__mro__:
-            writer = _WRITERS.get(parent)
-            if writer is not None:
-                break
-        else:
-            raise InvalidType(f"{kind.__name__} is not a reply")
-    writer(out, reply, protocol, depth)
+    else:
+        (_WRITERS.get(kind) or _inherited_writer(kind))(out, reply, protocol, depth)
+
+
+def _inherited_writer(kind: type) -> Any:
+    """The writer for a subclass, such as IntEnum, OrderedDict or a named tuple."""
+    for parent in kind.__mro__:
+        if parent in _WRITERS:
+            return _WRITERS[parent]
+    raise InvalidType(f"{kind.__name__} is not a reply")
+
+
+def _head(mark: bytes, count: int, protocol: int) -> bytes:
+    """The line that opens an aggregate. mark: its type in RESP3; RESP2 has only arrays."""
+    if protocol != 2 and mark != b"*":
+        return decimal(mark, count, _CRLF)
+    return _ARRAY_LINES[count] if count < _TABLE_SIZE else decimal(b"*", count, _CRLF)
 
 
 def _write_bytes(out: list[bytes], reply: bytes, protocol: int, depth: int) -> None:
@@ -621,12 +627,11 @@ def _write_unframed(out: list[bytes], reply: Unframed, protocol: int, depth: int
 
 
 def _write_array(out: list[bytes], reply: Any, protocol: int, depth: int) -> None:
-    _write_items(out, b"*%d\r\n" % len(reply), reply, protocol, depth)
+    _write_items(out, _head(b"*", len(reply), 2), reply, protocol, depth)
 
 
 def _write_set(out: list[bytes], reply: SetReply, protocol: int, depth: int) -> None:
-    head = b"*%d\r\n" if protocol == 2 else b"~%d\r\n"
-    _write_items(out, head % len(reply.items), reply.items, protocol, depth)
+    _write_items(out, _head(b"~", len(reply.items), protocol), reply.items, protocol, depth)
 
 
 def _write_pairs(out: list[bytes], reply: Pairs, protocol: int, depth: int) -> None:
@@ -640,9 +645,9 @@ def _write_packed(out: list[bytes], reply: Bulks, protocol: int) -> None:
     """Write bulk strings that are already encoded. They don't nest, so depth is not checked."""
     count = reply.count
     if protocol == 2 or reply.kind == ARRAY:
-        out.append(_ARRAY_LINES[count] if count < _TABLE_SIZE else b"*%d\r\n" % count)
+        out.append(_head(b"*", count, 2))
     else:
-        out.append(b"~%d\r\n" % count if reply.kind == SET else b"%%%d\r\n" % (count // 2))
+        out.append(_head(b"~", count, 3) if reply.kind == SET else _head(b"%", count // 2, 3))
     out.append(reply.wire)
 
 
@@ -651,17 +656,19 @@ def _write_by_key(out: list[bytes], reply: ByKey, protocol: int, depth: int) -> 
         _write(out, [[key, found] for key, found in reply.items], protocol, depth)
     else:
         items = [part for pair in reply.items for part in pair]
-        _write_items(out, b"%%%d\r\n" % len(reply.items), items, protocol, depth)
+        _write_items(out, _head(b"%", len(reply.items), 3), items, protocol, depth)
 
 
 def _write_push(out: list[bytes], reply: Push, protocol: int, depth: int) -> None:
-    head = b"*%d\r\n" if protocol == 2 else b">%d\r\n"
-    _write_items(out, head % len(reply.items), reply.items, protocol, depth)
+    _write_items(out, _head(b">", len(reply.items), protocol), reply.items, protocol, depth)
 
 
 def _write_map(out: list[bytes], reply: dict[Any, Any], protocol: int, depth: int) -> None:
-    items = [part for pair in reply.items() for part in pair]
-    head = b"*%d\r\n" % len(items) if protocol == 2 else b"%%%d\r\n" % len(reply)
+    items = []
+    for key, value in reply.items():
+        items.append(key)
+        items.append(value)
+    head = _head(b"%", len(items) if protocol == 2 else len(reply), protocol)
     _write_items(out, head, items, protocol, depth)
 
 
