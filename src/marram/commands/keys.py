@@ -35,6 +35,8 @@ from marram.storage.store.keyspace_reader import KeyspaceReader
 SAME_OBJECT: Final = "ERR source and destination objects are the same"
 BAD_KEYSPACE: Final = "ERR DB index is out of range"
 _NOT_AN_INT: Final = "ERR value is out of range, value must between -2147483648 and 2147483647"
+_NO_TYPE: Final = Simple("none")
+_TYPES: Final = {number: Simple(name) for number, name in TYPE_NAMES.items()}
 
 
 # -- deleting and looking up -----------------------------------------------------------------------
@@ -64,7 +66,7 @@ def touch(reader: KeyspaceReader, args: Args) -> Reply:
 def type_(reader: KeyspaceReader, args: Args) -> Reply:
     """TYPE key."""
     entry = reader.peek(args[1])
-    return Simple("none" if entry is None else TYPE_NAMES[entry.type])
+    return _NO_TYPE if entry is None else _TYPES[entry.type]
 
 
 # -- moving and copying ----------------------------------------------------------------------------

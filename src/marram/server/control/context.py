@@ -68,7 +68,7 @@ class Context:
     def select(self, keyspace: int) -> None:
         """Change the session's keyspace. Raises like check_keyspace()."""
         self.check_keyspace(keyspace)
-        self.node.select(self.session, keyspace)
+        self.node.select(self.node.session, keyspace)
 
     def check_keyspace(self, keyspace: int) -> None:
         """Raise CommandError for an unknown keyspace. A cluster of several shards has only 0."""

@@ -10,7 +10,7 @@ Threading: control handlers (spec.py).
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import partial
+from functools import cache, partial
 from typing import Final
 
 from marram.commands.glob import Glob
@@ -54,7 +54,7 @@ def entry(command: Command) -> list[Reply]:
         first,
         last,
         step,
-        SetReply([Simple("@" + name) for name in categories(command)]),
+        _words(["@" + name for name in categories(command)]),
         SetReply([tip.encode() for tip in command.tips.split()]),
         SetReply(
             [_key_spec_reply(spec) for spec in command.key_specs or _derived_key_specs(command)]
@@ -90,7 +90,7 @@ def _all(context: Context, args: Args) -> Reply:
 
 
 def _count(context: Context, args: Args) -> Reply:
-    return sum(1 for _ in context.node.commands)
+    return len(context.node.commands)
 
 
 def _info(context: Context, args: Args) -> Reply:
@@ -164,7 +164,11 @@ def _key_indexes(declared: Command, command: Args) -> list[int]:
 
 
 def _words(words: Iterable[str]) -> SetReply:
-    return SetReply([Simple(word) for word in words])
+    return SetReply(list(map(_word, words)))
+
+
+# Declarations share a few dozen words and key specifications, and no client adds any.
+_word: Final = cache(Simple)
 
 
 def _derived_key_specs(command: Command) -> list[KeySpec]:
@@ -195,6 +199,7 @@ def _derived_key_specs(command: Command) -> list[KeySpec]:
     return specs
 
 
+@cache
 def _key_spec_reply(spec: KeySpec) -> dict[bytes, Reply]:
     """A key specification as COMMAND INFO shows it."""
     begin: tuple[bytes, dict[bytes, Reply]] = b"index", {b"index": spec.index}
@@ -219,9 +224,8 @@ def _argument(arg: Arg) -> dict[bytes, Reply]:
         found[b"key_spec_index"] = 0
     if arg.token is not None:
         found[b"token"] = arg.token.encode()
-    words = [word for word in ("optional", "multiple") if getattr(arg, word)]
-    if words:
-        found[b"flags"] = _words(words)
+    if arg.optional or arg.multiple:
+        found[b"flags"] = _words(["optional"] * arg.optional + ["multiple"] * arg.multiple)
     if arg.parts:
         found[b"arguments"] = [_argument(part) for part in arg.parts]
     return found

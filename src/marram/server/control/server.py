@@ -10,6 +10,7 @@ Threading: control handlers, which run on the node's thread.
 from __future__ import annotations
 
 import re
+import sys
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -33,6 +34,11 @@ _SCANNED_KEYS_MAX: Final = 10_000
 
 # How many keys RANDOMKEY draws for a user with key patterns, before it searches the user's ranges.
 _RANDOM_PICKS: Final = 16
+_DRAWS: Final = sys.maxsize
+
+_VERSION_LINE: Final = Verbatim(
+    f"marram {__version__}, as Redis ver. {COMPATIBLE_VERSION}\n".encode()
+)
 
 
 def _info(context: Context, args: Args) -> Reply:
@@ -75,15 +81,16 @@ def _lolwut(context: Context, args: Args) -> Reply:
     """LOLWUT [VERSION version]: the version line of Redis's reply, without a picture."""
     if len(args) > 2 and args[1].upper() == b"VERSION":
         integer(args[2])
-    return Verbatim(f"marram {__version__}, as Redis ver. {COMPATIBLE_VERSION}\n".encode())
+    return _VERSION_LINE
 
 
 def _randomkey(context: Context, args: Args) -> Reply:
-    reader, readable, draw = context.reader, context.readable, context.random_number()
+    reader, readable = context.reader, context.readable
+    draw = reader.random_below(_DRAWS)
     if readable is None:
         return reader.random_key(draw)
     for _ in range(_RANDOM_PICKS):
-        key = reader.random_key(context.random_number())
+        key = reader.random_key(reader.random_below(_DRAWS))
         if key is None or readable.has(key):
             return key
     # The user's keys are rare, so take one of the first in one of its ranges.

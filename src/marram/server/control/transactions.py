@@ -19,7 +19,7 @@ from marram.server.control.context import Context
 _KEYSPACES: Final = {b"%d" % number: number for number in range(DATABASES)}
 
 
-# HOT: these handlers avoid the property `context.session`, which costs a Python call.
+# HOT: these handlers avoid the property `context.session`, which costs a call.
 def _multi(context: Context, args: Args) -> Reply:
     context.node.transactions.begin(context.node.session)
     return OK

@@ -189,6 +189,9 @@ class CommandTable:
         self._all = (*entries, *(sub for entry in entries for sub in entry.subs.values()))
         self._fast = tuple(entry for entry in entries if entry.fast)
 
+    def __len__(self) -> int:
+        return len(self._entries)
+
     def __iter__(self) -> Iterator[Command]:
         return (entry.command for entry in self._entries.values())
 

@@ -114,10 +114,11 @@ class Runner(NodeState):
             reader.expired = []
         reply: Answer
         try:
-            if (entry.control and not entry.is_script) or (
-                self.is_observed and self.notices.classes
-            ):
+            if self.is_observed and self.notices.classes:
                 self.notices.begin(entry, args)
+            elif entry.control and not entry.is_script:
+                # The command may block, and its changes may be reported when it is served.
+                self.notices.command = entry, args
             if entry.control:
                 reply = entry.run(self._context, args)
             else:
