@@ -14,6 +14,10 @@ cpdef lpush(KeyspaceReader reader, list args)
 cpdef rpush(KeyspaceReader reader, list args)
 cdef _push(KeyspaceReader reader, list args, int kind, bint only_if_there)
 cdef bytes _end(List list_, bint at_head)
+@cython.locals(
+    total=Py_ssize_t, size=Py_ssize_t, start=Py_ssize_t, step=Py_ssize_t, at=Py_ssize_t, other=bytes
+)
+cdef list _places(List list_, bytes element, long long count, long long within, bint backwards)
 @cython.locals(total=Py_ssize_t)
 cdef list _outermost(List list_, Py_ssize_t count, bint at_head)
 cdef Batch _popping(object reply, KeyspaceReader reader, bytes key, List list_, Py_ssize_t count, bint at_head)

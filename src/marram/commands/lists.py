@@ -7,9 +7,7 @@ Threading: pure handlers; those that may block are control handlers (spec.py).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import partial
-from itertools import islice
 from typing import Any, Final
 
 from marram.commands.context import Awaited, BlockingContext
@@ -89,12 +87,26 @@ def _end(list_: List, at_head: bool) -> bytes:
     return list_.get(0 if at_head else list_.count() - 1)
 
 
-def _each(list_: List, *, backwards: bool = False) -> Iterator[bytes]:
-    """All elements, from the tail if backwards."""
+def _places(list_: List, element: bytes, count: int, within: int, backwards: bool) -> list[int]:
+    """The indexes of the first `count` matches among the first `within` elements; 0 for no limit.
+
+    backwards: the search begins at the tail, so the indexes descend.
+    """
     total = list_.count()
-    for at in range(0, total, _SLICE):
-        end = min(total, at + _SLICE)
-        yield from list_.slice(total - end, total - at)[::-1] if backwards else list_.slice(at, end)
+    within = min(within or total, total)
+    found = []
+    for done in range(0, within, _SLICE):
+        size = min(_SLICE, within - done)
+        start = total - done - size if backwards else done
+        some = list_.slice(start, start + size)
+        for step in range(size):
+            at = size - 1 - step if backwards else step
+            other = some[at]
+            if other == element:
+                found.append(start + at)
+                if len(found) == count:
+                    return found
+    return found
 
 
 def _outermost(list_: List, count: int, at_head: bool) -> list[bytes]:
@@ -212,15 +224,11 @@ def lrem(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     list_ = _list_at(reader, args[1])
     if list_ is None:
         return 0
-    total = list_.count()
-    order = _each(list_, backwards=count < 0)
-    places = (at for at, it in enumerate(order) if it == args[3])
-    found = list(islice(places, min(abs(count), _FAR) or None))
+    found = _places(list_, args[3], abs(max(count, -_FAR)), 0, count < 0)
     if not found:
         return 0
-    left = total - len(found)
-    from_tail = [total - 1 - at for at in found] if count < 0 else found[::-1]
-    dropped = [number(at) for at in from_tail]
+    left = list_.count() - len(found)
+    dropped = [number(at) for at in (found if count < 0 else found[::-1])]
     return taking(len(found), reader, args[1], LIST, DROP, dropped, left)
 
 
@@ -232,10 +240,10 @@ def linsert(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     list_ = _list_at(reader, args[1])
     if list_ is None:
         return 0
-    found = next((at for at, element in enumerate(_each(list_)) if element == args[3]), None)
-    if found is None:
+    found = _places(list_, args[3], 1, 0, False)
+    if not found:
         return -1
-    inserted = [number(found + (where == b"AFTER")), args[4]]
+    inserted = [number(found[0] + (where == b"AFTER")), args[4]]
     return adding(list_.count() + 1, reader, args[1], LIST, INSERT, inserted)
 
 
@@ -258,13 +266,9 @@ def lpos(reader: KeyspaceReader, args: Args) -> Reply:
     list_ = _list_at(reader, args[1])
     if list_ is None:
         return None if count < 0 else []
-    total = list_.count()
-    order = islice(_each(list_, backwards=rank < 0), most or None)
-    matches = (at for at, element in enumerate(order) if element == args[2])
-    wanted = islice(matches, min(abs(rank) - 1, _FAR), None)
-    found = list(islice(wanted, 1 if count < 0 else count or None))
-    if rank < 0:
-        found = [total - 1 - at for at in found]
+    skipped = min(abs(max(rank, -_FAR)), _FAR) - 1
+    wanted = count and skipped + min(abs(count), _FAR)
+    found = _places(list_, args[2], wanted, most, rank < 0)[skipped:]
     if count < 0:
         return found[0] if found else None
     return found

@@ -9,8 +9,12 @@ from marram.foundation.native.elements cimport score_bytes
 from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 cdef SortedSet _EMPTY
+cdef int _NX, _XX, _GT, _LT, _CH, _INCR
 
 cdef SortedSet _zset_at(KeyspaceReader reader, bytes key)
+@cython.locals(at=Py_ssize_t, options=int, rest=list)
+cpdef zadd(KeyspaceReader reader, list args)
+cdef _after(before, score, int options)
 cdef _add_one(KeyspaceReader reader, bytes key, double score, bytes member)
 
 
@@ -24,6 +28,7 @@ cdef class _RangeOptions:
 
 cdef _RangeOptions _range_options(args, _RangeOptions found, tuple allowed)
 @cython.locals(zset=SortedSet, total=Py_ssize_t, found=Range, reverse=bint)
+cdef tuple _ranks(KeyspaceReader reader, bytes key, bytes first, bytes last, _RangeOptions options)
 cdef list _selected(KeyspaceReader reader, bytes key, bytes first, bytes last, _RangeOptions options)
 cpdef zcard(KeyspaceReader reader, args)
 cpdef zscore(KeyspaceReader reader, args)

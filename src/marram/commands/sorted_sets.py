@@ -49,7 +49,8 @@ from marram.storage.store.keyspace_reader import KeyspaceReader
 _LISTED_MAX: Final = FEW  # ZSCAN returns a sorted set of up to this many members in one call
 _NOT_A_NUMBER: Final = "ERR resulting score is not a number (NaN)"
 _SIDES: Final = (b"MIN", b"MAX")
-_ADD_OPTIONS: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
+_NX, _XX, _GT, _LT, _CH, _INCR = 1, 2, 4, 8, 16, 32  # ZADD's options, as bits
+_ADD_OPTIONS: Final = {b"NX": _NX, b"XX": _XX, b"GT": _GT, b"LT": _LT, b"CH": _CH, b"INCR": _INCR}
 
 
 _EMPTY: Final = SortedSet(0)
@@ -74,18 +75,18 @@ def zadd(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     # HOT: there is one pair and no option. Options begin with a letter, which sorts after ":".
     if len(args) == 4 and args[2] < b":":
         return _add_one(reader, args[1], score_of(args[2]), args[3])
-    at, options = 2, set[bytes]()
-    while at < len(args) and args[at].upper() in _ADD_OPTIONS:
-        options.add(args[at].upper())
+    at, options = 2, 0
+    while at < len(args) and (option := _ADD_OPTIONS.get(args[at].upper())):
+        options |= option
         at += 1
     rest = args[at:]
     if not rest or len(rest) % 2:
         raise CommandError(SYNTAX)
-    if {b"NX", b"XX"} <= options:
+    if options & _NX and options & _XX:
         raise CommandError("ERR XX and NX options at the same time are not compatible")
-    if len(options & {b"GT", b"LT", b"NX"}) > 1:
+    if options & (_GT | _LT | _NX) not in (0, _GT, _LT, _NX):
         raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
-    if b"INCR" in options and len(rest) > 2:
+    if options & _INCR and len(rest) > 2:
         raise CommandError("ERR INCR option supports a single increment-element pair")
     given = [(score_of(rest[i]), rest[i + 1]) for i in range(0, len(rest), 2)]
     zset = _zset_at(reader, args[1])
@@ -107,12 +108,12 @@ def zadd(reader: KeyspaceReader, args: Args) -> Reply | Batch:
         else:
             continue
         new[member] = after
-    reply: Reply = added + changed if b"CH" in options else added
-    if b"INCR" in options:
+    reply: Reply = added + changed if options & _CH else added
+    if options & _INCR:
         reply = result
     if not new:
         return reply
-    items = items_of((score, member) for member, score in new.items())
+    items = items_of(zip(new.values(), new, strict=True))
     return adding(reply, reader, args[1], SORTED_SET, ADD, items)
 
 
@@ -125,17 +126,17 @@ def _add_one(reader: KeyspaceReader, key: bytes, score: float, member: bytes) ->
     return adding(1 if before is None else 0, reader, key, SORTED_SET, ADD, items)
 
 
-def _after(before: float | None, score: float, options: set[bytes]) -> float | None:
+def _after(before: float | None, score: float, options: int) -> float | None:
     """A member's score after ZADD; None if the options leave it as it is. Raises CommandError."""
     if before is None:
-        return None if b"XX" in options else score
-    if b"NX" in options:
+        return None if options & _XX else score
+    if options & _NX:
         return None
-    if b"INCR" in options:
+    if options & _INCR:
         score += before
         if isnan(score):
             raise CommandError(_NOT_A_NUMBER)
-    if (b"GT" in options and score <= before) or (b"LT" in options and score >= before):
+    if (options & _GT and score <= before) or (options & _LT and score >= before):
         return None
     return score
 
@@ -255,10 +256,10 @@ def _range_options(args: Args, found: _RangeOptions, allowed: tuple[bytes, ...])
     return found
 
 
-def _selected(
+def _ranks(
     reader: KeyspaceReader, key: bytes, first: bytes, last: bytes, options: _RangeOptions
-) -> list[Pair]:
-    """Return the members of a range with their scores, in order.
+) -> tuple[SortedSet, Range]:
+    """Return a sorted set, and the ranks of a range of its members.
 
     Raises CommandError for a bad bound, before the key's type is checked.
     """
@@ -268,8 +269,7 @@ def _selected(
         zset = _zset_at(reader, key)
         total = zset.count()
         start, stop = span(start, stop, total)
-        found = Range(total - stop, total - start) if reverse else Range(start, stop)
-        return pairs_in(zset, found, reverse)
+        return zset, Range(total - stop, total - start) if reverse else Range(start, stop)
     if reverse:
         first, last = last, first
     if options.by == b"BYSCORE":
@@ -280,7 +280,15 @@ def _selected(
         by_lex(None, first, last)
         zset = _zset_at(reader, key)
         found = by_lex(zset, first, last)
-    return pairs_in(zset, limited(found, options.offset, options.limit, reverse), reverse)
+    return zset, limited(found, options.offset, options.limit, reverse)
+
+
+def _selected(
+    reader: KeyspaceReader, key: bytes, first: bytes, last: bytes, options: _RangeOptions
+) -> list[Pair]:
+    """Return the members of a range with their scores, in order. Raises as _ranks()."""
+    zset, found = _ranks(reader, key, first, last, options)
+    return pairs_in(zset, found, options.reverse)
 
 
 def pairs_reply(pairs: list[Pair], with_scores: bool) -> Reply:
@@ -333,10 +341,11 @@ def zrem(reader: KeyspaceReader, args: Args) -> Reply | Batch:
 
 def _remove_range(reader: KeyspaceReader, args: Args, *, by: bytes) -> Reply | Batch:
     """ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX key first last."""
-    found = [m for _, m in _selected(reader, args[1], args[2], args[3], _RangeOptions(by))]
-    if not found:
+    zset, ranks = _ranks(reader, args[1], args[2], args[3], _RangeOptions(by))
+    if not ranks.size:
         return 0
-    return _removing(len(found), reader, args[1], found, _zset_at(reader, args[1]).count())
+    found = zset.members(ranks.start, ranks.stop)
+    return _removing(len(found), reader, args[1], found, zset.count())
 
 
 def _outermost(zset: SortedSet, count: int, *, most: bool) -> list[Pair]:
