@@ -89,6 +89,7 @@ MODULES: Final = (
     "marram.commands.spec",
     "marram.commands.steps",
     "marram.commands.stream_ids",
+    "marram.commands.stream_info",
     "marram.commands.streams",
     "marram.commands.strings",
     "marram.commands.values",

@@ -2,24 +2,21 @@
 
 Not here: adding, reading and claiming entries (streams.py), and the layout of XINFO's replies
 (stream_info.py).
-Threading: pure handlers, which the declarations wrap as control handlers.
+Threading: pure handlers (spec.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final
+from functools import partial
+from typing import Final
 
 from marram.commands import stream_info
-from marram.commands.context import BlockingContext
 from marram.commands.grammar import declare
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, integer
-from marram.commands.stream_ids import (
-    id_of,
-)
-from marram.commands.streams import stream_at, stream_edit, wall_ms
+from marram.commands.stream_ids import id_of
+from marram.commands.streams import editing, stream_at, wall_ms
 from marram.commands.subcommands import container
-from marram.foundation.coding.batch import Batch, changes_of
+from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import number
 from marram.foundation.coding.streams import (
     CONSUMER,
@@ -35,6 +32,7 @@ from marram.foundation.native.elements import op
 from marram.foundation.protocol.replies import OK, Reply
 from marram.storage.store.keyspace_reader import KeyspaceReader
 
+_ENDS: Final = {b"-": NO_ID, b"+": LAST_ID}
 _NO_KEY: Final = (
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use "
     "the MKSTREAM option to create an empty stream automatically."
@@ -64,7 +62,7 @@ def _xgroup_create(reader: KeyspaceReader, args: Args) -> Batch:
         last = id_of(args[4])
     if stream is not None and name in stream.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    return Batch(OK, [stream_edit(reader, key, [op(GROUP, [name, last, number(read + 1)])])])
+    return editing(OK, reader, key, op(GROUP, [name, last, number(read + 1)]))
 
 
 def _entries_read(text: bytes) -> int:
@@ -94,8 +92,8 @@ def _xgroup_setid(reader: KeyspaceReader, args: Args) -> Batch:
             raise CommandError(SYNTAX)
         read = _entries_read(args[6])
     stream, _ = _known_group(reader, args)
-    last = {b"$": stream.last, b"-": NO_ID, b"+": LAST_ID}.get(args[4]) or id_of(args[4])
-    return Batch(OK, [stream_edit(reader, args[2], [op(GROUP, [args[3], last, number(read + 1)])])])
+    last = stream.last if args[4] == b"$" else _ENDS.get(args[4]) or id_of(args[4])
+    return editing(OK, reader, args[2], op(GROUP, [args[3], last, number(read + 1)]))
 
 
 def _xgroup_destroy(reader: KeyspaceReader, args: Args) -> Reply | Batch:
@@ -105,7 +103,7 @@ def _xgroup_destroy(reader: KeyspaceReader, args: Args) -> Reply | Batch:
         raise CommandError(_NO_KEY)
     if args[3] not in stream.groups:
         return 0
-    return Batch(1, [stream_edit(reader, args[2], [op(NO_GROUP, [args[3]])], takes_away=True)])
+    return editing(1, reader, args[2], op(NO_GROUP, [args[3]]), takes_away=True)
 
 
 def _xgroup_createconsumer(reader: KeyspaceReader, args: Args) -> Reply | Batch:
@@ -114,7 +112,7 @@ def _xgroup_createconsumer(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     if args[4] in group.consumers:
         return 0
     items = [args[3], args[4], number(wall_ms(reader))]
-    return Batch(1, [stream_edit(reader, args[2], [op(CONSUMER, items)])])
+    return editing(1, reader, args[2], op(CONSUMER, items))
 
 
 def _xgroup_delconsumer(reader: KeyspaceReader, args: Args) -> Reply | Batch:
@@ -123,8 +121,7 @@ def _xgroup_delconsumer(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     if args[4] not in group.consumers:
         return 0
     count = group.consumers[args[4]].count
-    change = stream_edit(reader, args[2], [op(NO_CONSUMER, args[3:5])], takes_away=True)
-    return Batch(count, [change])
+    return editing(count, reader, args[2], op(NO_CONSUMER, args[3:5]), takes_away=True)
 
 
 # -- XINFO -----------------------------------------------------------------------------------------
@@ -162,40 +159,7 @@ def _xinfo_consumers(reader: KeyspaceReader, args: Args) -> Reply:
 # -- declarations ----------------------------------------------------------------------------------
 
 
-_OnView = Callable[[KeyspaceReader, Args], Reply | Batch]
-
-
-def _sub(
-    name: str, run: _OnView, arity: int, words: str, usage: str, summary: str, **facts: Any
-) -> Command:
-    since = "6.2.0" if name.endswith("createconsumer") else "5.0.0"
-    return declare(
-        "stream",
-        name,
-        _on_reader(run),
-        arity,
-        words,
-        usage,
-        summary,
-        since=since,
-        control=True,
-        **facts,
-    )
-
-
-def _on_reader(run: _OnView) -> Callable[[BlockingContext, Args], Reply]:
-    """Wrap a pure handler as a control handler."""
-
-    def handler(context: BlockingContext, args: Args) -> Reply:
-        reply = run(context.reader, args)
-        if not isinstance(reply, Batch):
-            return reply
-        context.append(changes_of(reply))
-        written: Reply = reply.reply
-        return written
-
-    return handler
-
+_sub: Final = partial(declare, "stream", since="5.0.0")
 
 COMMANDS: Final[tuple[Command, ...]] = (
     container(
@@ -210,6 +174,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
                 "denyoom write",
                 "key group id [MKSTREAM] [ENTRIESREAD entries-read]",
                 "Creates a group.",
+                complexity="O(1)",
                 access="RW insert",
             ),
             _sub(
@@ -219,6 +184,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
                 "write",
                 "key group id [ENTRIESREAD entries-read]",
                 "Sets a group's last id.",
+                complexity="O(1)",
                 access="RW update",
             ),
             _sub(
@@ -237,6 +203,8 @@ COMMANDS: Final[tuple[Command, ...]] = (
                 "denyoom write",
                 "key group consumer",
                 "Adds a consumer.",
+                since="6.2.0",
+                complexity="O(1)",
                 access="RW insert",
             ),
             _sub(

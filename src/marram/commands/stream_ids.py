@@ -8,7 +8,7 @@ Threading: pure functions.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
 
 from marram.commands.spec import SYNTAX, Args, CommandError, integer
 from marram.foundation.coding.streams import LAST_ID, NO_ID, Group, Stream
@@ -80,7 +80,7 @@ def new_id(wanted: bytes, last: bytes, now_ms: int) -> bytes:
     return found
 
 
-class Trim(NamedTuple):
+class Trim:
     """How to trim a stream.
 
     length: MAXLEN. least: MINID, or None to trim by length. limit: the most entries to remove; 0
@@ -88,10 +88,13 @@ class Trim(NamedTuple):
     from the average size of an entry.
     """
 
-    length: int = 0
-    least: bytes | None = None
-    is_rough: bool = False
-    limit: int = 0
+    __slots__ = ("is_rough", "least", "length", "limit")
+
+    def __init__(self, length: int, least: bytes | None, is_rough: bool, limit: int) -> None:
+        self.length: int = length
+        self.least: bytes | None = least
+        self.is_rough: bool = is_rough
+        self.limit: int = limit
 
     def excess(self, stream: Stream | None, limits: Thresholds, made: bytes | None = None) -> int:
         """How many of the oldest entries to remove. made: the id of an entry added just before."""
@@ -142,8 +145,10 @@ def trim_options(args: Args, at: int) -> tuple[Trim, int]:
 
 def _has_gaps_after(stream: Stream, id_: bytes) -> bool:
     """Whether XDEL may have left a gap at or after this id, behind the stream's first entry."""
+    if id_ > stream.most_deleted:
+        return False
     first = stream.end()
-    return first is not None and first <= stream.most_deleted and id_ <= stream.most_deleted
+    return first is not None and first <= stream.most_deleted
 
 
 def _added_up_to(stream: Stream, id_: bytes) -> int:
@@ -160,12 +165,17 @@ def _added_up_to(stream: Stream, id_: bytes) -> int:
     return -1
 
 
-def read_after(stream: Stream, read: int, id_: bytes) -> int:
-    """Return a group's entries-read count after it receives entry `id_`; -1 if unknown.
+def read_after(stream: Stream, read: int, ids: list[bytes]) -> int:
+    """Return a group's entries-read count after it receives these entries; -1 if unknown.
 
-    read: the count before that entry, or -1.
+    read: the count before them, or -1. ids: ascending.
     """
-    return read + 1 if read >= 0 and not _has_gaps_after(stream, id_) else _added_up_to(stream, id_)
+    for at, id_ in enumerate(ids):
+        # If no gap follows this entry, none follows a later one.
+        if read >= 0 and not _has_gaps_after(stream, id_):
+            return read + len(ids) - at
+        read = _added_up_to(stream, id_)
+    return read
 
 
 def lag_of(stream: Stream, group: Group) -> int | None:

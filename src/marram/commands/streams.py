@@ -9,14 +9,12 @@ Threading: pure handlers (spec.py).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final
 
 from marram.commands.context import Attempt, Awaited, MustWait
-from marram.commands.elements import adding
 from marram.commands.grammar import declare
 from marram.commands.spec import (
     SYNTAX,
@@ -38,7 +36,7 @@ from marram.commands.stream_ids import (
     read_after,
     trim_options,
 )
-from marram.foundation.coding.batch import Batch, Change, edit
+from marram.foundation.coding.batch import Batch, Change, edit, edit_of
 from marram.foundation.coding.collections import ADD, REMOVE, number
 from marram.foundation.coding.streams import (
     ACK,
@@ -72,6 +70,7 @@ _NOT_IN_XREADGROUP: Final = (
     "this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would "
     "just return an empty result set."
 )
+_NO_IDS: Final = Ids()  # the pending entries of a consumer that does not exist
 _GROUP_DELETED: Final = "NOGROUP the consumer group this client was blocked on no longer exists"
 
 
@@ -80,14 +79,14 @@ def stream_at(reader: KeyspaceReader, key: bytes) -> Stream | None:
     return reader.collection(key, STREAM)  # type: ignore[no-any-return]
 
 
-def stream_edit(
-    reader: KeyspaceReader, key: bytes, ops: Sequence[bytes], *, takes_away: bool = False
-) -> Change:
-    """The change that applies `ops` to a stream.
+def editing(
+    reply: Reply, reader: KeyspaceReader, key: bytes, ops: bytes, takes_away: bool = False
+) -> Batch:
+    """The batch that applies `ops` to a stream, and replies with `reply`.
 
     takes_away: the change is reported with the event for removed elements, not for added ones.
     """
-    return edit(reader.keyspace, key, STREAM, b"".join(ops), takes_away=takes_away)
+    return edit_of(reply, reader.keyspace, key, STREAM, ops, takes_away)
 
 
 def wall_ms(reader: KeyspaceReader) -> int:
@@ -126,10 +125,10 @@ def xadd(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     if trim is not None:
         trimmed = trim.excess(stream, reader.thresholds, made)
     if not trimmed:
-        return adding(id_text(made), reader, args[1], STREAM, ADD, entry)
+        return editing(id_text(made), reader, args[1], op(ADD, entry))
     changes = [
-        stream_edit(reader, args[1], [op(ADD, entry)]),
-        stream_edit(reader, args[1], [op(TRIM, [number(trimmed)])], takes_away=True),
+        edit(reader.keyspace, args[1], STREAM, op(ADD, entry)),
+        edit(reader.keyspace, args[1], STREAM, op(TRIM, [number(trimmed)]), True),
     ]
     return Batch(id_text(made), changes)
 
@@ -138,11 +137,6 @@ def xlen(reader: KeyspaceReader, args: Args) -> Reply:
     """XLEN key."""
     stream = stream_at(reader, args[1])
     return 0 if stream is None else stream.count()
-
-
-def _entries_reply(stream: Stream, ids: Sequence[bytes]) -> list[list[Reply]]:
-    """Entries as replies, [id, fields]; the fields of a deleted entry are None."""
-    return [[id_text(id_), stream.get(id_)] for id_ in ids]
 
 
 def _range(reader: KeyspaceReader, args: Args, *, reverse: bool) -> Reply:
@@ -170,7 +164,7 @@ def xdel(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     found = [id_ for id_ in dict.fromkeys(map(id_of, args[2:])) if stream.get(id_) is not None]
     if not found:
         return 0
-    return Batch(len(found), [stream_edit(reader, args[1], [op(REMOVE, found)], takes_away=True)])
+    return editing(len(found), reader, args[1], op(REMOVE, found), takes_away=True)
 
 
 def xtrim(reader: KeyspaceReader, args: Args) -> Reply | Batch:
@@ -184,9 +178,7 @@ def xtrim(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     trimmed = trim.excess(stream, reader.thresholds)
     if not trimmed:
         return 0
-    return Batch(
-        trimmed, [stream_edit(reader, args[1], [op(TRIM, [number(trimmed)])], takes_away=True)]
-    )
+    return editing(trimmed, reader, args[1], op(TRIM, [number(trimmed)]), takes_away=True)
 
 
 def xsetid(reader: KeyspaceReader, args: Args) -> Batch:
@@ -211,7 +203,7 @@ def xsetid(reader: KeyspaceReader, args: Args) -> Batch:
     stream = stream_at(reader, args[1])
     if stream is None:
         raise CommandError("ERR no such key")
-    if last < (stream.end(reverse=True) or NO_ID):
+    if last < stream.last and last < (stream.end(reverse=True) or NO_ID):
         raise CommandError(
             "ERR The ID specified in XSETID is smaller than the target stream top item"
         )
@@ -224,7 +216,7 @@ def xsetid(reader: KeyspaceReader, args: Args) -> Batch:
         number(stream.added if added is None else added),
         stream.most_deleted if deleted is None else deleted,
     ]
-    return Batch(OK, [stream_edit(reader, args[1], [op(SET_LAST, items)])])
+    return editing(OK, reader, args[1], op(SET_LAST, items))
 
 
 # -- reading ---------------------------------------------------------------------------------------
@@ -260,6 +252,39 @@ class _Read:
                 if entries.count:
                     found.append((key, entries))
         return ByKey(found) if found else NULL_ARRAY
+
+    def deliver(self, reader: KeyspaceReader, keys: Args) -> Reply | Batch:
+        """XREADGROUP's reply and changes for those of its streams that are in `keys`."""
+        found: list[tuple[bytes, Reply]] = []
+        changes: list[Change] = []
+        # Track the group's progress in each stream, because a key may be given twice.
+        reached: dict[bytes, tuple[bytes, int]] = {}
+        for at in range(len(self.keys)):
+            key, text = self.keys[at], self.ids[at]
+            if key not in keys:
+                continue
+            stream = stream_at(reader, key)
+            group = None if stream is None else stream.groups.get(self.group)
+            if stream is None or group is None:
+                # The stream or the group was deleted while the client was blocked.
+                raise CommandError(_GROUP_DELETED)
+            claim = _Claim(stream, group, self.group, self.consumer, wall_ms(reader))
+            if text != b">":
+                claim.repeat(id_of(text), self.limit)
+                found.append((key, claim.shown))
+            else:
+                last, read = reached.get(key, (group.last, group.read))
+                ids = [] if last == LAST_ID else stream.ids(next_id(last), LAST_ID, self.limit)
+                if not ids:
+                    continue
+                read = read_after(stream, read, ids)
+                reached[key] = ids[-1], read
+                claim.advance(ids[-1], read)
+                if not self.no_ack:
+                    claim.deliver(ids)
+                found.append((key, stream.bulks(ids[0], ids[-1])))
+            changes += claim.changes(reader, key, True)
+        return Batch(ByKey(found), changes) if found else NULL_ARRAY
 
 
 def _read_options(args: Args, of_group: bool) -> _Read:
@@ -349,96 +374,16 @@ def xreadgroup(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     wanted = _read_options(args, True)
     if not wanted.group:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
-    for key, text in zip(wanted.keys, wanted.ids, strict=True):
-        _group(reader, key, wanted.group, _READING)
+    for at in range(len(wanted.keys)):
+        _group(reader, wanted.keys[at], wanted.group, _READING)
+        text = wanted.ids[at]
         if text == b"$":
             raise CommandError(_NOT_IN_XREADGROUP)
         if text == b"+":
             raise CommandError(_NOT_IN_XREADGROUP.replace("$", "+"))
         if text != b">":
             id_of(text)
-
-    def attempt(reader: KeyspaceReader, keys: Args) -> Reply | Batch:
-        found: list[tuple[bytes, Reply]] = []
-        changes: list[Change] = []
-        # Track the group's progress in each stream, because a key may be given twice.
-        reached: dict[bytes, tuple[bytes, int]] = {}
-        for key, text in zip(wanted.keys, wanted.ids, strict=True):
-            if key not in keys:
-                continue
-            stream = stream_at(reader, key)
-            group = None if stream is None else stream.groups.get(wanted.group)
-            if stream is None or group is None:
-                # The stream or the group was deleted while the client was blocked.
-                raise CommandError(_GROUP_DELETED)
-            ops: list[bytes] = []
-            if text != b">":
-                ids = _pending_after(group, wanted.consumer, id_of(text), wanted.limit)
-                shown = _entries_reply(stream, ids)
-                there = [id_ for id_, (_, entry) in zip(ids, shown, strict=True) if entry]
-                again = _Claim(wall_ms(reader))
-                ops = _claimed(stream, group, wanted.group, wanted.consumer, there, again)[1]
-            else:
-                last, read = reached.get(key, (group.last, group.read))
-                ids = [] if last == LAST_ID else stream.ids(next_id(last), LAST_ID, wanted.limit)
-                if not ids:
-                    continue
-                shown = _entries_reply(stream, ids)
-                for id_ in ids:
-                    read = read_after(stream, read, id_)
-                reached[key] = ids[-1], read
-                ops = _delivery_ops(wanted, ids, read, wall_ms(reader))
-            found.append((key, shown))
-            names = [wanted.group, wanted.consumer]
-            changes += _delivery_changes(reader, key, group, names, ops, is_any=True)
-        return Batch(ByKey(found), changes) if found else NULL_ARRAY
-
-    return _read_or_wait(reader, wanted, attempt)
-
-
-def _pending_after(group: Group, consumer: bytes, last: bytes, count: int) -> list[bytes]:
-    """Up to `count` ids that are pending for a consumer, after the id `last`."""
-    if last == LAST_ID:
-        return []
-    own = group.consumers.get(consumer, Ids())
-    return list(islice(own.after(next_id(last)), None if count < 0 else count))
-
-
-def _delivery_changes(
-    reader: KeyspaceReader,
-    key: bytes,
-    group: Group,
-    names: Args,
-    ops: list[bytes],
-    *,
-    is_any: bool,
-) -> list[Change]:
-    """The changes of a delivery to a consumer: `ops`, and the consumer's own update.
-
-    names: the group's name and the consumer's. is_any: the consumer gets entries, or rereads its
-    pending ones; it is then created if it is new, and its seen time is updated.
-    """
-    changes: list[Change] = []
-    if is_any:
-        seen = op(CONSUMER, [*names, number(wall_ms(reader))])
-        if names[1] in group.consumers:
-            ops = [seen, *ops]
-        else:
-            changes.append(stream_edit(reader, key, [seen]))
-    if ops:
-        # takes_away suppresses the notification: it selects Events.removed, which these commands
-        # leave empty.
-        changes.append(stream_edit(reader, key, ops, takes_away=True))
-    return changes
-
-
-def _delivery_ops(wanted: _Read, ids: list[bytes], read: int, now_ms: int) -> list[bytes]:
-    """The ops that deliver new entries to a consumer. read: the group's new entries-read."""
-    ops = [op(GROUP, [wanted.group, ids[-1], number(read + 1)])]
-    if not wanted.no_ack:
-        now, one = number(now_ms), number(1)
-        ops += [op(PENDING, [wanted.group, wanted.consumer, id_, now, one]) for id_ in ids]
-    return ops
+    return _read_or_wait(reader, wanted, wanted.deliver)
 
 
 def _group(
@@ -464,12 +409,11 @@ def xack(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     group = None if stream is None else stream.groups.get(args[2])
     if group is None:
         return 0
-    ids = [id_ for id_ in dict.fromkeys(map(id_of, args[3:])) if id_ in group.pending]
+    given = {id_of(text): None for text in args[3:]}
+    ids = [id_ for id_ in given if id_ in group.pending]
     if not ids:
         return 0
-    return Batch(
-        len(ids), [stream_edit(reader, args[1], [op(ACK, [args[2], *ids])], takes_away=True)]
-    )
+    return editing(len(ids), reader, args[1], op(ACK, [args[2], *ids]), takes_away=True)
 
 
 def xpending(reader: KeyspaceReader, args: Args) -> Reply:
@@ -488,7 +432,7 @@ def xpending(reader: KeyspaceReader, args: Args) -> Reply:
     _, group = _group(reader, args[1], args[2])
     now_ms = wall_ms(reader)
     found: list[Reply] = []
-    ids = group.consumers.get(rest[3], Ids()) if len(rest) > 3 else group.ids
+    ids = group.consumers.get(rest[3], _NO_IDS) if len(rest) > 3 else group.ids
     for id_ in ids.after(start):
         if id_ > stop or len(found) == count:
             break
@@ -503,55 +447,116 @@ def _summary(group: Group) -> Reply:
         return [0, None, None, None]
     consumers = sorted(group.consumers.items())
     shown = [[name, b"%d" % consumer.count] for name, consumer in consumers if consumer.count]
-    first, last = next(group.ids.after(NO_ID)), group.ids.last()
-    return [len(group.pending), id_text(first), id_text(last), shown]
+    return [len(group.pending), id_text(group.ids.first()), id_text(group.ids.last()), shown]
 
 
-class _Claim(NamedTuple):
-    """The options for claiming entries.
+class _Claim:
+    """Collects the ops and the reply of a command that gives entries to one consumer.
 
-    time_ms: their new delivery time. deliveries: their new delivery count; None to increment it.
-    forces: FORCE. just_id: JUSTID, with which the count is not incremented.
+    time_ms: the entries' new delivery time.
+    deliveries: their new delivery count; None to increment it.
+    just_id: JUSTID, with which only ids are shown, and the count is not incremented.
+    shown: the entries that the consumer gets, as replies.
+    deleted: the ids, as text, of the pending entries that the stream no longer has.
     """
 
-    time_ms: int
-    deliveries: int | None = None
-    forces: bool = False
-    just_id: bool = False
+    __slots__ = (
+        "_consumer",
+        "_group",
+        "_name",
+        "_now_ms",
+        "_ops",
+        "_stream",
+        "deleted",
+        "deliveries",
+        "just_id",
+        "shown",
+        "time_ms",
+    )
 
+    def __init__(
+        self, stream: Stream, group: Group, name: bytes, consumer: bytes, now_ms: int
+    ) -> None:
+        self.time_ms: int = now_ms
+        self.deliveries: int | None = None
+        self.just_id: bool = False
+        self.shown: list[Reply] = []
+        self.deleted: list[bytes] = []
+        self._stream = stream
+        self._group = group
+        self._name = name
+        self._consumer = consumer
+        self._now_ms = now_ms
+        self._ops: list[bytes] = []
 
-def _claimed(
-    stream: Stream, group: Group, name: bytes, consumer: bytes, ids: list[bytes], how: _Claim
-) -> tuple[list[bytes], list[bytes]]:
-    """Claim entries for a consumer; return the ids that it gets, and the ops.
+    def advance(self, last: bytes, read: int) -> None:
+        """Set the group's last id, and its entries-read."""
+        self._ops.append(op(GROUP, [self._name, last, number(read + 1)]))
 
-    A pending entry that was deleted from the stream is acknowledged instead.
-    """
-    given: list[bytes] = []
-    ops: list[bytes] = []
-    for id_ in ids:
-        if stream.get(id_) is None:
-            if id_ in group.pending:
-                ops.append(op(ACK, [name, id_]))
-            continue
-        it = group.pending.get(id_) or Delivery(consumer, 0, 1)
-        count = how.deliveries
+    def deliver(self, ids: list[bytes]) -> None:
+        """Make these entries pending, each with its first delivery."""
+        time, count = number(self.time_ms), number(1)
+        for id_ in ids:
+            self._ops.append(op(PENDING, [self._name, self._consumer, id_, time, count]))
+
+    def repeat(self, last: bytes, limit: int) -> None:
+        """Deliver the consumer's pending entries after the id `last` again; up to `limit`, or -1.
+
+        A deleted entry is shown without fields, and stays as it is.
+        """
+        own = self._group.consumers.get(self._consumer, _NO_IDS)
+        if last == LAST_ID or not own.count:
+            return
+        for id_ in islice(own.after(next_id(last)), None if limit < 0 else limit):
+            fields = self._stream.get(id_)
+            self.shown.append([id_text(id_), fields])
+            if fields is not None:
+                self._give(id_, self._group.pending[id_])
+
+    def take(self, id_: bytes, least_ms: int) -> None:
+        """Claim an entry, unless it is pending and has been idle for less than `least_ms`.
+
+        A pending entry that was deleted from the stream is acknowledged instead.
+        """
+        it, fields = self._group.pending.get(id_), self._stream.get(id_)
+        if fields is None:
+            if it is not None:
+                self._ops.append(op(ACK, [self._name, id_]))
+                self.deleted.append(id_text(id_))
+        elif it is None or _idle_ms(it, self._now_ms) >= least_ms:
+            self._give(id_, it)
+            self.shown.append(id_text(id_) if self.just_id else [id_text(id_), fields])
+
+    def changes(self, reader: KeyspaceReader, key: bytes, is_seen: bool) -> list[Change]:
+        """The changes of the stream at `key`.
+
+        is_seen: the consumer gets entries, or rereads its pending ones. It is then created if it is
+        new, and its seen time is updated.
+        """
+        changes, ops = [], b"".join(self._ops)
+        if is_seen:
+            seen = op(CONSUMER, [self._name, self._consumer, number(self._now_ms)])
+            if self._consumer in self._group.consumers:
+                ops = seen + ops
+            else:
+                changes.append(edit(reader.keyspace, key, STREAM, seen))
+        if ops:
+            # takes_away suppresses the notification: it selects Events.removed, which these
+            # commands leave empty.
+            changes.append(edit(reader.keyspace, key, STREAM, ops, True))
+        return changes
+
+    def _give(self, id_: bytes, before: Delivery | None) -> None:
+        count = self.deliveries
         if count is None:
-            count = min(it.count + (not how.just_id), _COUNT_MAX)
-        items = [name, consumer, id_, number(how.time_ms), number(count)]
-        ops.append(op(PENDING, items))
-        given.append(id_)
-    return given, ops
+            count = min((1 if before is None else before.count) + (not self.just_id), _COUNT_MAX)
+        items = [self._name, self._consumer, id_, number(self.time_ms), number(count)]
+        self._ops.append(op(PENDING, items))
 
 
 def _idle_ms(delivery: Delivery, now_ms: int) -> int:
     """Return the time since a delivery; 0 if the wall clock has gone back past it."""
     return max(0, now_ms - delivery.time_ms)
-
-
-def _is_due(stream: Stream, group: Group, id_: bytes, now_ms: int, least_ms: int) -> bool:
-    """Whether a pending entry has been idle for `least_ms`, or was deleted from the stream."""
-    return _idle_ms(group.pending[id_], now_ms) >= least_ms or stream.get(id_) is None
 
 
 def xclaim(reader: KeyspaceReader, args: Args) -> Batch:
@@ -563,14 +568,13 @@ def xclaim(reader: KeyspaceReader, args: Args) -> Batch:
         while at < len(args):
             ids.append(id_of(args[at]))
             at += 1
-    how, last = _Claim(now_ms), None
+    claim, forces, last = _Claim(stream, group, args[2], args[3], now_ms), False, None
     words = iter(args[at:])
     for given in words:
         option = given.upper()
         if option in (b"FORCE", b"JUSTID"):
-            how = how._replace(
-                forces=how.forces or option == b"FORCE", just_id=how.just_id or option == b"JUSTID"
-            )
+            forces = forces or option == b"FORCE"
+            claim.just_id = claim.just_id or option == b"JUSTID"
             continue
         operand = next(words, None)
         if operand is None or option not in (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID"):
@@ -580,22 +584,16 @@ def xclaim(reader: KeyspaceReader, args: Args) -> Batch:
             last = id_of(operand)
         elif option == b"RETRYCOUNT":
             count = integer(operand)
-            how = how._replace(deliveries=None if count < 0 else count)
+            claim.deliveries = None if count < 0 else count
         else:
             at_ms = now_ms - integer(operand) if option == b"IDLE" else integer(operand)
-            how = how._replace(time_ms=at_ms if 0 <= at_ms <= now_ms else now_ms)
-    wanted = [
-        id_
-        for id_ in dict.fromkeys(ids)
-        if (_is_due(stream, group, id_, now_ms, least_ms) if id_ in group.pending else how.forces)
-    ]
-    found, ops = _claimed(stream, group, args[2], args[3], wanted, how)
+            claim.time_ms = at_ms if 0 <= at_ms <= now_ms else now_ms
+    for id_ in dict.fromkeys(ids):
+        if forces or id_ in group.pending:
+            claim.take(id_, least_ms)
     if last is not None and last > group.last:
-        ops.append(op(GROUP, [args[2], last, number(group.read + 1)]))
-    reply = [id_text(id_) for id_ in found] if how.just_id else _entries_reply(stream, found)
-    return Batch(
-        reply, _delivery_changes(reader, args[1], group, args[2:4], ops, is_any=bool(found))
-    )
+        claim.advance(last, group.read)
+    return Batch(claim.shown, claim.changes(reader, args[1], bool(claim.shown)))
 
 
 def xautoclaim(reader: KeyspaceReader, args: Args) -> Batch:
@@ -613,22 +611,15 @@ def xautoclaim(reader: KeyspaceReader, args: Args) -> Batch:
         else:
             raise CommandError(SYNTAX)
     stream, group = _group(reader, args[1], args[2])
-    now_ms = wall_ms(reader)
-    onward = NO_ID
-    wanted: list[bytes] = []
+    claim, onward = _Claim(stream, group, args[2], args[3], wall_ms(reader)), NO_ID
+    claim.just_id = just_id
     for seen, id_ in enumerate(group.ids.after(start)):
-        if len(wanted) == count or seen == 10 * count:
+        if len(claim.shown) + len(claim.deleted) == count or seen == 10 * count:
             onward = id_
             break
-        if _is_due(stream, group, id_, now_ms, least_ms):
-            wanted.append(id_)
-    found, ops = _claimed(stream, group, args[2], args[3], wanted, _Claim(now_ms, just_id=just_id))
-    deleted = [id_text(id_) for id_ in wanted if stream.get(id_) is None]
-    shown = [id_text(id_) for id_ in found] if just_id else _entries_reply(stream, found)
-    reply = [id_text(onward), shown, deleted]
-    return Batch(
-        reply, _delivery_changes(reader, args[1], group, args[2:4], ops, is_any=bool(found))
-    )
+        claim.take(id_, least_ms)
+    reply = [id_text(onward), claim.shown, claim.deleted]
+    return Batch(reply, claim.changes(reader, args[1], bool(claim.shown)))
 
 
 # -- declarations ----------------------------------------------------------------------------------

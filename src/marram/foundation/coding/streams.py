@@ -15,7 +15,14 @@ from itertools import islice
 from typing import Final, Self
 
 from marram.errors import LaterFormat
-from marram.foundation.coding.collections import ADD, REMOVE, cost, read_number, slices
+from marram.foundation.coding.collections import (
+    ADD,
+    NUMBER_BYTES,
+    REMOVE,
+    cost,
+    read_number,
+    slices,
+)
 from marram.foundation.coding.collections import number as number_bytes
 from marram.foundation.native.elements import op
 from marram.foundation.native.entries import Entries
@@ -35,23 +42,32 @@ TRIM, SET_LAST, GROUP, NO_GROUP, CONSUMER, NO_CONSUMER, PENDING, ACK = range(10,
     ACK          a group, ids
 """
 
-_SIZES: Final = {
-    TRIM: 1,
-    SET_LAST: 3,
-    GROUP: 3,
-    NO_GROUP: 1,
-    CONSUMER: 3,
-    NO_CONSUMER: 2,
-    PENDING: 5,
-}
-_NUMBERS: Final = {TRIM: (0,), SET_LAST: (1,), GROUP: (2,), CONSUMER: (2,), PENDING: (3, 4)}
-_IDS: Final = {SET_LAST: (0, 2), GROUP: (1,), PENDING: (2,)}
 ID_BYTES: Final = 16
 NO_ID: Final = bytes(ID_BYTES)
 LAST_ID: Final = b"\xff" * ID_BYTES
+_NAME: Final = -1  # the size of a name, which may have any length
+_ITEM_SIZES: Final = {
+    TRIM: (NUMBER_BYTES,),
+    SET_LAST: (ID_BYTES, NUMBER_BYTES, ID_BYTES),
+    GROUP: (_NAME, ID_BYTES, NUMBER_BYTES),
+    NO_GROUP: (_NAME,),
+    CONSUMER: (_NAME, _NAME, NUMBER_BYTES),
+    NO_CONSUMER: (_NAME, _NAME),
+    PENDING: (_NAME, _NAME, ID_BYTES, NUMBER_BYTES, NUMBER_BYTES),
+}
+_NO_ID_SIZE: Final = "a stream entry's id must be 16 bytes long"
+_NO_NUMBER_SIZE: Final = "a number in a stream op must be eight bytes long"
+
+# Compiled code reads these copies of the constants without a lookup by name.
+_ADD, _GROUP, _PENDING, _ACK = ADD, GROUP, PENDING, ACK
+
+# These are the encoded sizes of ops, without the names of their groups and consumers.
 _ONE: Final = number_bytes(0)
-_ADD = ADD  # a copy that compiled code reads without a lookup by name
-_HEAD: Final = cost(NO_ID, _ONE, NO_ID)
+_SET_LAST_BYTES: Final = cost(NO_ID, _ONE, NO_ID)
+_GROUP_BYTES: Final = cost(b"", NO_ID, _ONE)
+_CONSUMER_BYTES: Final = cost(b"", b"", _ONE)
+_PENDING_BYTES: Final = cost(b"", b"", NO_ID, _ONE, _ONE)
+
 _PART_IDS: Final = 512
 
 
@@ -83,45 +99,51 @@ class Ids:
         """Add an id that is not in the set."""
         parts, lasts = self._parts, self._lasts
         self.count += 1
-        at = bisect_left(lasts, id_)
-        if at == len(parts) and (not parts or len(parts[-1]) >= _PART_IDS):
+        # HOT: a consumer usually gets an entry that is newer than all pending ones.
+        if parts and id_ < lasts[-1]:
+            at = bisect_left(lasts, id_)
+            part = parts[at]
+            insort(part, id_)
+            if len(part) > 2 * _PART_IDS:
+                parts.insert(at, part[:_PART_IDS])
+                lasts.insert(at, part[_PART_IDS - 1])
+                del part[:_PART_IDS]
+        elif parts and len(parts[-1]) < _PART_IDS:
+            parts[-1].append(id_)
+            lasts[-1] = id_
+        else:
             parts.append([id_])
             lasts.append(id_)
-            return
-        at = min(at, len(parts) - 1)
-        part = parts[at]
-        insort(part, id_)
-        if len(part) > 2 * _PART_IDS:
-            parts.insert(at, part[:_PART_IDS])
-            lasts.insert(at, part[_PART_IDS - 1])
-            del part[:_PART_IDS]
-            at += 1
-        lasts[at] = part[-1]
 
     def remove(self, id_: bytes) -> None:
         """Remove an id that is in the set."""
         self.count -= 1
-        at = bisect_left(self._lasts, id_)
+        # HOT: the oldest pending entry is usually acknowledged first.
+        at = 0 if id_ <= self._lasts[0] else bisect_left(self._lasts, id_)
         part = self._parts[at]
-        del part[bisect_left(part, id_)]
+        del part[0 if id_ == part[0] else bisect_left(part, id_)]
         if part:
             self._lasts[at] = part[-1]
         else:
             del self._parts[at], self._lasts[at]
 
     def after(self, start: bytes) -> Iterator[bytes]:
-        """Yield the ids from `start` on, including `start`."""
-        at = bisect_left(self._lasts, start)
-        for part in self._parts[at : at + 1]:
-            yield from part[bisect_left(part, start) :]
-        for part in self._parts[at + 1 :]:
-            yield from part
+        """Yield the ids from `start` on, including `start`. The set must not change meanwhile."""
+        first = bisect_left(self._lasts, start)
+        for at in range(first, len(self._parts)):
+            part = self._parts[at]
+            for place in range(bisect_left(part, start) if at == first else 0, len(part)):
+                yield part[place]
 
     def copy_from(self, other: Ids) -> None:
         """Replace the ids with a copy of those in `other`."""
         self.count = other.count
         self._parts = [part.copy() for part in other._parts]
         self._lasts = other._lasts.copy()
+
+    def first(self) -> bytes:
+        """The smallest id. Raises IndexError if the set is empty."""
+        return self._parts[0][0]
 
     def last(self) -> bytes:
         """The greatest id. Raises IndexError if the set is empty."""
@@ -134,7 +156,7 @@ class Consumer(Ids):
     __slots__ = ("seen_ms",)
 
     def __init__(self, seen_ms: int) -> None:
-        super().__init__()
+        Ids.__init__(self)
         self.seen_ms: int = seen_ms
 
 
@@ -158,19 +180,32 @@ class Group:
         self.ids: Ids = Ids()
         self.is_shared: bool = False
 
-    def give(self, id_: bytes, delivery: Delivery) -> None:
-        """Record a delivery. The entry must not be pending already."""
+    def give(self, id_: bytes, delivery: Delivery) -> Delivery | None:
+        """Record a delivery, and return the entry's earlier delivery if it had one."""
+        before = self.pending.get(id_)
         self.pending[id_] = delivery
-        self.ids.add(id_)
-        self.consumers[delivery.consumer].add(id_)
+        if before is None:
+            self.ids.add(id_)
+        elif before.consumer == delivery.consumer:
+            return before
+        else:
+            self._ids_of(before).remove(id_)
+        self._ids_of(delivery).add(id_)
+        return before
 
     def take(self, id_: bytes) -> Delivery | None:
         """Remove an entry from the pending ones, and return its delivery if it had one."""
         it = self.pending.pop(id_, None)
         if it is not None:
             self.ids.remove(id_)
-            self.consumers[it.consumer].remove(id_)
+            self._ids_of(it).remove(id_)
         return it
+
+    def drop(self, consumer: bytes) -> None:
+        """Remove an existing consumer and its pending entries."""
+        for id_ in self.consumers.pop(consumer).after(NO_ID):
+            del self.pending[id_]
+            self.ids.remove(id_)
 
     def copy(self) -> Group:
         """An independent copy."""
@@ -182,10 +217,31 @@ class Group:
             made.consumers[name].copy_from(consumer)
         return made
 
+    def _ids_of(self, delivery: Delivery) -> Ids:
+        return self.consumers[delivery.consumer]
 
-def _pending_op(group: bytes, id_: bytes, it: Delivery) -> bytes:
-    times = number_bytes(it.time_ms), number_bytes(it.count)
-    return op(PENDING, [group, it.consumer, id_, *times])
+
+def _pending_ops(name: bytes, group: Group, ids: list[bytes]) -> bytes:
+    """The ops that make these entries pending in a group."""
+    ops = []
+    for id_ in ids:
+        it = group.pending[id_]
+        items = [name, it.consumer, id_, number_bytes(it.time_ms), number_bytes(it.count)]
+        ops.append(op(_PENDING, items))
+    return b"".join(ops)
+
+
+def _check_sizes(items: list[bytes], sizes: tuple[int, ...]) -> None:
+    for at in range(len(items)):
+        size = sizes[at]
+        if size >= 0 and size != len(items[at]):
+            raise ValueError(_NO_ID_SIZE if size == ID_BYTES else _NO_NUMBER_SIZE)
+
+
+def _consumer_bytes(group: bytes, name: bytes, consumer: Consumer) -> int:
+    """The encoded size of a consumer with its pending entries."""
+    names_bytes = len(group) + len(name)
+    return _CONSUMER_BYTES + names_bytes + consumer.count * (_PENDING_BYTES + names_bytes)
 
 
 class Stream(Entries):
@@ -200,7 +256,7 @@ class Stream(Entries):
 
     def __init__(self, since: int) -> None:
         super().__init__(since)
-        self._size = _HEAD  # the encoded size, without the entries
+        self._size = _SET_LAST_BYTES  # the encoded size, without the entries
         self.last = self.most_deleted = NO_ID
         self.added: int = 0
         self.groups: dict[bytes, Group] = {}
@@ -219,7 +275,7 @@ class Stream(Entries):
                 yield op(CONSUMER, [name, consumer, number_bytes(about.seen_ms)])
             ids = group.ids.after(NO_ID)
             while some := list(islice(ids, _PART_IDS)):
-                yield b"".join([_pending_op(name, id_, group.pending[id_]) for id_ in some])
+                yield _pending_ops(name, group, some)
 
     @staticmethod
     def check(kind: int, items: list[bytes]) -> None:
@@ -229,21 +285,16 @@ class Stream(Entries):
                 raise ValueError(
                     "a stream entry must be an id of 16 bytes, then field and value pairs"
                 )
-        elif kind in (REMOVE, ACK):
-            ids = items[kind == ACK :]
-            if not items or any(len(id_) != ID_BYTES for id_ in ids):
-                raise ValueError("a stream entry's id must be 16 bytes long")
-        elif kind not in _SIZES:
+        elif (sizes := _ITEM_SIZES.get(kind)) is not None:
+            if len(items) != len(sizes):
+                raise ValueError(f"a stream has no op {kind} of {len(items)} items")
+            _check_sizes(items, sizes)
+        elif kind not in (REMOVE, ACK):
             raise LaterFormat(f"op {kind} of a stream")
-        elif len(items) != _SIZES[kind]:
-            raise ValueError(f"a stream has no op {kind} of {len(items)} items")
-        else:
-            if any(len(items[at]) != 8 for at in _NUMBERS.get(kind, ())):
-                raise ValueError("a number in a stream op must be eight bytes long")
-            if any(len(items[at]) != ID_BYTES for at in _IDS.get(kind, ())):
-                raise ValueError("a stream entry's id must be 16 bytes long")
+        elif not items or not set(map(len, items[kind == ACK :])) <= {ID_BYTES}:
+            raise ValueError(_NO_ID_SIZE)
 
-    def end(self, *, reverse: bool = False) -> bytes | None:
+    def end(self, reverse: bool = False) -> bytes | None:
         """The first id, or the last one if `reverse`; None if the stream is empty."""
         found = self.ids(NO_ID, LAST_ID, 1, reverse)
         return found[0] if found else None
@@ -257,65 +308,56 @@ class Stream(Entries):
                 self.add(items)
                 self.last = items[0]
                 self.added += 1
+        elif kind >= _GROUP:
+            self._take_group(kind, items)
         elif kind == REMOVE:
             for id_ in items:
                 if self.remove(id_):
                     self.most_deleted = max(self.most_deleted, id_)
         elif kind == TRIM:
             self.trim(min(self.count(), read_number(items[0])))
-        elif kind == SET_LAST:
+        else:
             self.last = max(items[0], self.end(reverse=True) or NO_ID)
             self.added, self.most_deleted = read_number(items[1]), items[2]
-        else:
-            self._take_group(kind, items)
 
     def _take_group(self, kind: int, items: list[bytes]) -> None:
         name = items[0]
         group = self.groups.get(name)
-        if group is not None and group.is_shared:
+        if group is None:
+            if kind != _GROUP:
+                return
+            group = self.groups[name] = Group(NO_ID, -1)
+            self._size += _GROUP_BYTES + len(name)
+        elif group.is_shared and kind != NO_GROUP:
             group = self.groups[name] = group.copy()
-        if kind == GROUP:
-            if group is None:
-                group = self.groups[name] = Group(NO_ID, -1)
-                self._size += cost(*items)
+        if kind == _PENDING:
+            if items[1] in group.consumers:
+                delivery = Delivery(items[1], read_number(items[3]), read_number(items[4]))
+                self._size += _PENDING_BYTES + len(name) + len(delivery.consumer)
+                self._forget(name, group.give(items[2], delivery))
+        elif kind == _ACK:
+            for at in range(1, len(items)):
+                self._forget(name, group.take(items[at]))
+        elif kind == _GROUP:
             group.last, group.read = items[1], read_number(items[2]) - 1
-        elif group is None:
-            return
-        elif kind == NO_GROUP:
-            for each in list(group.consumers):
-                self._drop_consumer(name, group, each)
-            self._acknowledge(name, group, list(group.pending))
-            self._size -= cost(name, NO_ID, _ONE)
-            del self.groups[name]
         elif kind == CONSUMER:
             consumer = group.consumers.get(items[1])
             if consumer is None:
                 consumer = group.consumers[items[1]] = Consumer(0)
-                self._size += cost(*items)
+                self._size += _consumer_bytes(name, items[1], consumer)
             consumer.seen_ms = read_number(items[2])
-        elif kind == NO_CONSUMER:
-            self._drop_consumer(name, group, items[1])
-        elif kind == PENDING:
-            if items[1] not in group.consumers:
-                return
-            self._acknowledge(name, group, [items[2]])
-            time_ms, count = map(read_number, items[3:])
-            group.give(items[2], Delivery(items[1], time_ms, count))
-            self._size += cost(*items)
-        else:
-            self._acknowledge(name, group, items[1:])
+        elif kind == NO_GROUP:
+            for own, consumer in self.groups.pop(name).consumers.items():
+                self._size -= _consumer_bytes(name, own, consumer)
+            self._size -= _GROUP_BYTES + len(name)
+        elif items[1] in group.consumers:
+            self._size -= _consumer_bytes(name, items[1], group.consumers[items[1]])
+            group.drop(items[1])
 
-    def _drop_consumer(self, name: bytes, group: Group, consumer: bytes) -> None:
-        if consumer in group.consumers:
-            self._acknowledge(name, group, list(group.consumers[consumer].after(NO_ID)))
-            self._size -= cost(name, consumer, _ONE)
-            del group.consumers[consumer]
-
-    def _acknowledge(self, name: bytes, group: Group, ids: list[bytes]) -> None:
-        for id_ in ids:
-            it = group.take(id_)
-            if it is not None:
-                self._size -= cost(name, it.consumer, id_, _ONE, _ONE)
+    def _forget(self, group: bytes, delivery: Delivery | None) -> None:
+        """Subtract the size of a delivery that was replaced or acknowledged, if there was one."""
+        if delivery is not None:
+            self._size -= _PENDING_BYTES + len(group) + len(delivery.consumer)
 
     def copy(self, since: int) -> Self:
         """See Collection."""

@@ -130,7 +130,7 @@ cdef class Entries(Collection):
     cpdef add(self, list items):
         cdef Id id_
         cdef Piece* piece = NULL
-        cdef size_t needs, at
+        cdef size_t needs, at, weight = OP_BYTES
         cdef bint is_like = False
         cdef Py_ssize_t pace
         cdef byte* to
@@ -162,10 +162,11 @@ cdef class Entries(Collection):
         piece.stop = to - piece.memory
         piece.count += 1
         self._count += 1
-        self._weight += OP_BYTES
         for at in range(1, len(items)):
             item = items[at]
-            self._weight += 4 + PyBytes_GET_SIZE(item)
+            weight += 4 + PyBytes_GET_SIZE(item)
+        piece.weight += weight
+        self._weight += weight
 
     cpdef bint remove(self, bytes id_) except -1:
         cdef Id wanted
@@ -181,6 +182,7 @@ cdef class Entries(Collection):
         self._count -= 1
         piece = &self._pieces[self._place(&wanted)]
         piece.count -= 1
+        piece.weight -= weight_of(&it)
         if not piece.count:
             self._drop_piece(piece - self._pieces)
             return True
@@ -198,7 +200,14 @@ cdef class Entries(Collection):
         cdef Entry it
         while count > 0 and self._count:
             piece = &self._pieces[self._first]
+            if 1 < piece.count <= count:
+                self._weight -= piece.weight
+                self._count -= piece.count
+                count -= piece.count
+                self._drop_piece(self._first)
+                continue
             at = read_entry(piece, entries_of(piece), &it)
+            piece.weight -= weight_of(&it)
             self._weight -= weight_of(&it)
             self._count -= 1
             count -= 1
@@ -243,7 +252,7 @@ cdef class Entries(Collection):
         for at in range(1, len(items) - 1, 2):
             to = put_item(to, items[at])
         piece.start = piece.stop = to - piece.memory
-        piece.count = 0
+        piece.count = piece.weight = 0
         piece.first = first[0]
         self._end += 1
         return piece

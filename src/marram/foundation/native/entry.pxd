@@ -12,7 +12,7 @@
 # Threading: none of its own.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
 
 from marram.foundation.native.bulks cimport put_bulk
@@ -33,7 +33,8 @@ cdef struct Piece:  # `memory` has the field names, and the entries in [start, s
     size_t room
     size_t start
     size_t stop
-    size_t count
+    uint32_t count
+    uint32_t weight  # the size of the entries' ops; a piece of one entry may be too large for it
     Id first  # no entry in the piece has a smaller id
 
 
