@@ -189,6 +189,8 @@ MODULES: Final = (
     "marram.storage.engines.sstable.frozen",
     "marram.storage.engines.sstable.packing",
     "marram.storage.engines.sstable.table",
+    "marram.storage.interchange.rdb",
+    "marram.storage.interchange.rdb_reading",
     "marram.storage.log.decoder",
     "marram.storage.log.figures",
     "marram.storage.log.tail",

@@ -216,11 +216,11 @@ def listpack(elements: bytes, declared: int) -> bytes:
 @pytest.mark.parametrize("size", [64, 4096])
 def test_a_long_string_counts_as_one_element_of_a_listpack(size: int) -> None:
     items = [b"a"] * size + [b"x" * size]
-    elements = b"".join(map(rdb._packed, items))
+    elements = rdb._listpack(items)[6:-1]
     found = value_of(sealed(b"\x12\1\2" + listpack(elements, len(items))))
     assert found == (LIST, made_by(LIST, op(PUSH_TAIL, items)))
     with pytest.raises(ValueError, match="declares 2 elements, but only 1"):
-        value_of(sealed(b"\x12\1\2" + listpack(rdb._packed(items[-1]), 2)))
+        value_of(sealed(b"\x12\1\2" + listpack(rdb._listpack(items[-1:])[6:-1], 2)))
 
 
 @pytest.mark.parametrize("width", [2, 3])
@@ -249,3 +249,12 @@ def test_a_listpack_without_a_count_must_end_with_its_last_byte() -> None:
     assert value_of(sealed(b"\x14" + listpack(b"\7\1", 0xFFFF)))[0] == SET
     with pytest.raises(ValueError, match="after its end mark"):
         value_of(sealed(b"\x14" + listpack(b"\7\1\xff\6\1", 0xFFFF)))
+
+
+def test_a_node_of_a_stream_must_have_the_elements_that_it_declares() -> None:
+    stream = payload_of(STREAM, made_by(STREAM, GROUPED[0]))[:-10]
+    # The form, the count of nodes, and the node's id precede the listpack's length and size.
+    at = 2 + 1 + len(ID) + 1 + 4
+    assert stream[at] == 11
+    with pytest.raises(ValueError, match="declares 12 elements, but only 11"):
+        value_of(sealed(stream[:at] + b"\x0c" + stream[at + 1 :]))

@@ -70,6 +70,21 @@ def test_damage_is_told_with_its_place() -> None:
         list(read_file(io.BytesIO(b"SQLite format 3")))
 
 
+def test_a_cut_back_reference_and_the_greatest_lengths_are_damage() -> None:
+    most = b"\x81" + b"\xff" * 8
+    for parts in (
+        b"\0\xc3\3\4\0k\x20" + b"\1v",
+        b"\0\xc3\4\x0a\0k\xe0\0" + b"\1v",
+        b"\0\xc3\2" + most + b"\0k" + b"\1v",
+        b"\0" + most,
+        b"\xf2\0" + most,
+        # Twice this count of fields is 2, modulo 2**64.
+        b"\4\1h\x81\x80" + bytes(6) + b"\1" + b"\1f\1v",
+    ):
+        with pytest.raises(InvalidArgument, match="damaged at byte"):
+            list(read_file(sealed(parts)))
+
+
 def test_what_newer_servers_and_modules_add_is_passed_over() -> None:
     idle, sizes, often = b"\xf8\x05", b"\xf4\x01\x02\x03", b"\xf9\x07"
     module = b"\x81" + bytes(8) + b"\x02\x05" + b"\x04" + bytes(8) + b"\x05\x01x" + b"\x00"

@@ -29,6 +29,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import islice
+from math import isnan
 from typing import Any, Final, Self
 
 from marram.errors import LaterFormat
@@ -436,9 +437,9 @@ class SortedSet(Ranking):
         """See Hash."""
         _check_elements(kind)
         scores = items[::2] if kind == ADD else []
-        if 2 * len(scores) > len(items) or any(len(score) != _SCORE_BYTES for score in scores):
+        if 2 * len(scores) > len(items) or not set(map(len, scores)) <= {_SCORE_BYTES}:
             raise ValueError("each member must have a score of eight bytes")
-        if any(number != number for number in map(score_of, scores)):  # noqa: PLR0124 - NaN
+        if any(map(isnan, map(score_of, scores))):
             raise ValueError("a score must not be NaN")
 
     def take(self, kind: int, items: list[bytes]) -> None:

@@ -17,7 +17,7 @@ Threading: under the store's lock.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from marram.compiled import state
@@ -35,7 +35,7 @@ from marram.foundation.coding.collections import (
 )
 from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, TYPE_STRING, Entry, Pause, Stored
 from marram.foundation.coding.streams import Stream
-from marram.foundation.native.elements import Collection, read_items, read_ops
+from marram.foundation.native.elements import Collection, Op, read_items, read_ops, read_some_ops
 
 _CLASSES: Final = {kind.type: kind for kind in (Hash, List, Set, SortedSet, Stream)}
 
@@ -59,24 +59,35 @@ TYPE_NUMBERS: Final = {name: number for number, name in TYPE_NAMES.items()}
 
 def check_ops(type_: int, ops: bytes) -> None:
     """Raise ValueError unless the ops are valid for the type. Valid ops never fail to apply."""
-    of_type = _CLASSES.get(type_)
+    check = _class_of(type_).check
+    for kind, items in read_ops(ops):
+        check(kind, items)
+
+
+def _class_of(type_: int) -> type[Hash | List | Set | SortedSet | Stream]:
     if type_ == TYPE_STRING:
         raise ValueError("ops must apply to a collection, not to a string")
-    if of_type is None:
+    if type_ not in _CLASSES:
         raise LaterFormat(f"a value of type {type_}")
-    for kind, items in read_ops(ops):
-        of_type.check(kind, items)
+    return _CLASSES[type_]
 
 
 def made_by(type_: int, ops: bytes) -> bytes:
+    """Like made_of(), for encoded ops."""
+    return made_of(type_, read_ops(ops))
+
+
+def made_of(type_: int, ops: Iterable[Op]) -> bytes:
     """Apply untrusted ops to an empty collection, and return the bytes of the result.
 
     Raises ValueError if the ops are invalid for the type, or if the result is empty. Only a
     stream may be stored empty.
     """
-    check_ops(type_, ops)
-    made = _CLASSES[type_](0)
-    made.apply(ops)
+    made = _class_of(type_)(0)
+    check, take = made.check, made.take
+    for kind, items in ops:
+        check(kind, items)
+        take(kind, items)
     if not made.count() and type_ != Stream.type:
         raise ValueError("a collection must not be empty")
     return bytes(made)
@@ -116,7 +127,7 @@ def decoded(entry: Stored | None, type_: int, since: int, pause: Pause | None = 
     return made
 
 
-def read_slices(type_: int, value: bytes) -> Iterator[list[tuple[int, list[bytes]]]]:
+def read_slices(type_: int, value: bytes) -> Iterator[list[Op]]:
     """Like read_ops() of a stored value, but a slice of its elements at a time.
 
     An op with many items is cut into several of the same kind; a stream's ops stay whole.
@@ -124,25 +135,20 @@ def read_slices(type_: int, value: bytes) -> Iterator[list[tuple[int, list[bytes
     if len(value) < LARGE_COLLECTION_BYTES:
         yield read_ops(value)
         return
-    ops: list[tuple[int, list[bytes]]] = []
-    at = item_count = 0
+    at = 0
     while at < len(value):
         if len(value) - at < _OP.size:
             raise ValueError("an op is cut short")
         kind, count = _OP.unpack_from(value, at)
+        if type_ == Stream.type or count < 2:
+            ops, at = read_some_ops(value, at, SLICE_ELEMENTS if type_ == Stream.type else 1)
+            yield ops
+            continue
         at += _OP.size
-        is_whole = type_ == Stream.type or count < 2
-        for start, stop in [(0, count)] if is_whole else slices((count + 1) // 2, len(value)):
-            # Slices are counted in pairs of items, so that no field is separated from its value.
-            some = count if is_whole else min(2 * stop, count) - 2 * start
-            items, at = read_items(value, at, some)
-            ops.append((kind, items))
-            item_count += some
-            if not is_whole or item_count >= SLICE_ELEMENTS:
-                yield ops
-                ops, item_count = [], 0
-    if ops:
-        yield ops
+        # Slices are counted in pairs of items, so that no field is separated from its value.
+        for start, stop in slices((count + 1) // 2, len(value)):
+            items, at = read_items(value, at, min(2 * stop, count) - 2 * start)
+            yield [(kind, items)]
 
 
 def is_gone(entry: Stored, now_ms: int) -> bool:

@@ -41,6 +41,8 @@ _CHUNK: Final = 512  # a Ranking's order is kept in chunks, which split at twice
 
 Pair = tuple[float, bytes]
 """(score, member)."""
+Op = tuple[int, list[bytes]]
+"""A decoded op: (kind, items)."""
 
 
 def op(kind: int, items: Sequence[bytes], first: int = 0) -> bytes:
@@ -51,18 +53,27 @@ def op(kind: int, items: Sequence[bytes], first: int = 0) -> bytes:
     return b"".join(parts)
 
 
-def read_ops(ops: bytes) -> list[tuple[int, list[bytes]]]:
-    """Decode ops into (kind, items) pairs. Raises ValueError if they are cut short."""
+def read_ops(ops: bytes) -> list[Op]:
+    """Decode ops. Raises ValueError if they are cut short."""
+    return read_some_ops(ops, 0, len(ops))[0]
+
+
+def read_some_ops(ops: bytes, at: int, item_count: int) -> tuple[list[Op], int]:
+    """Decode the ops at offset `at` until they have `item_count` items; return them and their end.
+
+    Raises ValueError if they are cut short.
+    """
     found = []
-    at, end = 0, len(ops)
-    while at < end:
+    end = len(ops)
+    while at < end and item_count > 0:
         if end - at < _OP.size:
             raise ValueError("an op is cut short")
         kind, count = _OP.unpack_from(ops, at)
         at += _OP.size
         items, at = read_items(ops, at, count)
         found.append((kind, items))
-    return found
+        item_count -= count
+    return found, at
 
 
 def read_items(ops: bytes, at: int, count: int) -> tuple[list[bytes], int]:

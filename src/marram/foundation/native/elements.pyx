@@ -46,6 +46,7 @@ cdef extern from "Python.h":
 ORDERED = ORDER_KEPT
 NAMES, VALUES = 1, 2
 Pair = tuple[float, bytes]
+Op = tuple[int, list[bytes]]
 
 cdef uint32_t _LARGE = 0xFFFFFFFF  # as the value of _used, it means that _data is a Large
 cdef uint32_t _PAST = 0xFFFFFFFE  # as the value of _used, it means that _data is an _Undo
@@ -89,13 +90,26 @@ def read_items(bytes ops not None, size_t at, uint32_t count):
 
 
 cpdef list read_ops(bytes ops):
+    cdef Py_ssize_t at = 0
+    return _some_ops(ops, &at, PyBytes_GET_SIZE(ops))
+
+
+def read_some_ops(bytes ops not None, size_t at, Py_ssize_t item_count):
+    cdef Py_ssize_t here = min(at, <size_t>PyBytes_GET_SIZE(ops))
+    found = _some_ops(ops, &here, item_count)
+    return found, here
+
+
+cdef list _some_ops(bytes ops, Py_ssize_t* at, Py_ssize_t item_count):
     cdef const byte* start = <byte*>PyBytes_AS_STRING(ops)
-    cdef Py_ssize_t at = 0, end = PyBytes_GET_SIZE(ops)
-    cdef list found = []
+    cdef Py_ssize_t end = PyBytes_GET_SIZE(ops)
+    cdef list found = [], items
     cdef int kind
-    while at < end:
-        kind = start[at]
-        found.append((kind, op_items(start, &at, end)))
+    while at[0] < end and item_count > 0:
+        kind = start[at[0]]
+        items = op_items(start, at, end)
+        found.append((kind, items))
+        item_count -= len(items)
     return found
 
 

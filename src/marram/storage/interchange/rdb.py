@@ -45,15 +45,15 @@ TIMED_VERSION: Final = 12
 TIMED_HASH: Final = 24  # the form of a hash whose fields have deadlines
 FOOTER: Final = struct.Struct("<HQ")
 LIBRARY: Final = b"\xf5"
-_SMALL_NUMBERS: Final = [bytes((each, 1)) for each in range(128)]  # as listpack elements
-_WIDE_NUMBER: Final = struct.Struct("<BqB")
+_WIDE_NUMBER: Final = struct.Struct("<Bq")  # a listpack element of any integer
+LISTPACK_HEAD: Final = struct.Struct("<IH")  # size, count
+_SIGN_BIT: Final = 2**63
 _ID: Final = struct.Struct(">QQ")
 _NODE_ENTRIES: Final = 100
 _PIECE_BYTES: Final = knob("interchange.rdb.piece_bytes", 64 << 10)
 # Counting the items of this many slices takes about as long as writing one slice.
 _COUNTED_SLICES: Final = 8
 _OP: Final = struct.Struct("<BI")  # kind, count
-DOUBLE: Final = struct.Struct("<d")
 
 
 def payload_of(type_: int, value: bytes, pause: Pause | None = None) -> bytes:
@@ -154,26 +154,36 @@ def _timed_pieces(value: bytes) -> Iterator[bytes]:
         )
 
 
-def _packed(value: int | bytes) -> bytes:
-    """Encode a listpack element, followed by its own length."""
-    if isinstance(value, int):
-        return _SMALL_NUMBERS[value] if 0 <= value < 128 else _WIDE_NUMBER.pack(0xF4, value, 9)
-    if len(value) < 64:
-        return b"%c%b%c" % (0x80 | len(value), value, len(value) + 1)
-    if len(value) < 4096:
-        data = struct.pack(">H", 0xE000 | len(value)) + value
-    else:
-        data = b"\xf0" + struct.pack("<I", len(value)) + value
-    size, back = len(data), bytearray((len(data) & 127,))
-    while size := size >> 7:
-        back[-1] |= 128
-        back.append(size & 127)
-    return data + bytes(back[::-1])
-
-
 def _listpack(values: Sequence[int | bytes]) -> bytes:
-    body = b"".join(map(_packed, values)) + b"\xff"
-    return struct.pack("<IH", len(body) + 6, min(len(values), 0xFFFF)) + body
+    out = bytearray(LISTPACK_HEAD.size)
+    for value in values:
+        start = len(out)
+        if isinstance(value, bytes):
+            size = len(value)
+            if size < 64:
+                out.append(0x80 | size)
+            elif size < 4096:
+                out += struct.pack(">H", 0xE000 | size)
+            else:
+                out += struct.pack("<BI", 0xF0, size)
+            out += value
+        else:
+            integer = value  # a C integer in the compiled build
+            if 0 <= integer < 128:
+                out.append(integer)
+            else:
+                out += _WIDE_NUMBER.pack(0xF4, value)
+        # Each element ends with its size, in seven bits a byte. All but the first have bit 7 set.
+        size, shift = len(out) - start, 0
+        while size >> shift > 127:
+            shift += 7
+        out.append(size >> shift)
+        while shift:
+            shift -= 7
+            out.append(size >> shift & 127 | 128)
+    out.append(0xFF)
+    LISTPACK_HEAD.pack_into(out, 0, len(out), min(len(values), 0xFFFF))
+    return bytes(out)
 
 
 def halves_of(id_: bytes) -> tuple[int, int]:
@@ -194,7 +204,7 @@ def _stream_pieces(value: bytes) -> Iterator[bytes]:
             if kind == ADD:
                 count, first = count + 1, first if count else items[0]
             elif kind == PENDING:
-                groups[items[0]].add_pending(*items[1:])
+                groups[items[0]].add_pending(items)
             elif kind == CONSUMER:
                 groups[items[0]].add_consumer(*items[1:])
             elif kind == GROUP:
@@ -207,18 +217,7 @@ def _stream_pieces(value: bytes) -> Iterator[bytes]:
     # Stop after the last entry, to avoid decoding the consumer groups that follow.
     entries = islice((items for kind, items in every if kind == ADD), count)
     while node := list(islice(entries, _NODE_ENTRIES)):
-        ms, sequence = halves_of(node[0][0])
-        values: list[int | bytes] = [len(node), 0, 0, 0]
-        for id_, *fields in node:
-            its_ms, its_sequence = _ID.unpack(id_)
-            values += (
-                0,
-                _wrapped(its_ms - ms),
-                _wrapped(its_sequence - sequence),
-                len(fields) // 2,
-            )
-            values += (*fields, len(fields) + 4)
-        yield _string_as_is(node[0][0]) + _string_as_is(_listpack(values))
+        yield _node(node)
     yield length_of(count) + _id_lengths(last) + _id_lengths(first)
     yield _id_lengths(deleted) + length_of(read_number(added))
     yield length_of(len(groups))
@@ -226,9 +225,21 @@ def _stream_pieces(value: bytes) -> Iterator[bytes]:
         yield from group.pieces()
 
 
+def _node(entries: list[list[bytes]]) -> bytes:
+    """Encode entries, each [id, field, value, ...], as one node of Redis's tree."""
+    ms, sequence = _ID.unpack(entries[0][0])
+    values: list[int | bytes] = [len(entries), 0, 0, 0]
+    for items in entries:
+        its_ms, its_sequence = _ID.unpack(items[0])
+        values += (0, _wrapped(its_ms - ms), _wrapped(its_sequence - sequence), len(items) // 2)
+        values += items[1:]
+        values.append(len(items) + 3)
+    return _string_as_is(entries[0][0]) + _string_as_is(_listpack(values))
+
+
 def _wrapped(difference: int) -> int:
     """Wrap a difference between parts of stream ids to a signed 64-bit number, as C does."""
-    return (difference + 2**63) % 2**64 - 2**63
+    return difference if abs(difference) < _SIGN_BIT else (difference + 2**63) % 2**64 - 2**63
 
 
 def _string_as_is(data: bytes) -> bytes:
@@ -249,9 +260,12 @@ class _Group:
     def add_consumer(self, name: bytes, seen_ms: bytes) -> None:
         self._consumers[name] = seen_ms, bytearray()
 
-    def add_pending(self, consumer: bytes, id_: bytes, time_ms: bytes, count: bytes) -> None:
+    def add_pending(self, items: list[bytes]) -> None:
+        _, consumer, id_, time_ms, count = items
         self._count += 1
-        self._pending += id_ + time_ms + length_of(read_number(count))
+        self._pending += id_
+        self._pending += time_ms
+        self._pending += length_of(read_number(count))
         self._consumers[consumer][1].extend(id_)
 
     def pieces(self) -> Iterator[bytes]:

@@ -134,12 +134,6 @@ class _FileDecoder(Decoder):
         """Return the CRC-64 of all bytes consumed so far."""
         return crc64(self._data[: self._at], self._checksum)
 
-    def take(self, size: int) -> bytes:
-        """Consume and return the next `size` bytes."""
-        if size > len(self._data) - self._at:
-            self._fill(size)
-        return super().take(size)
-
     def peek(self, size: int) -> bytes:
         """Return the next `size` bytes, or as many as are left, without consuming them."""
         self._fill(size)
@@ -197,7 +191,7 @@ def read_file(stream: BinaryIO) -> Iterator[Item]:
 
 def _read_template(decoder: Decoder) -> None:
     template = decoder.length()
-    decoder.templates[template] = decoder.strings()
+    decoder.templates[template] = decoder.strings(decoder.length())
 
 
 def _refuse_slot_import(decoder: Decoder) -> None:
@@ -229,7 +223,7 @@ _VALKEY_PARTS: Final[_Parts] = {**_PARTS, 0xF3: _refuse_slot_import}
 def _read(decoder: _FileDecoder) -> Iterator[Item]:
     parts = _VALKEY_PARTS if decoder.version >= VALKEY_VERSION else _REDIS_PARTS
     database = deadline_ms = 0
-    while (code := decoder.take(1)[0]) != _END:
+    while (code := decoder.byte()) != _END:
         if code == _DATABASE:
             database = decoder.length()
         elif code == _UNTIL_MS:

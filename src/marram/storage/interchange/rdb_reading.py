@@ -31,19 +31,21 @@ from marram.foundation.coding.collections import (
     LIST,
     PUSH_TAIL,
     SET,
+    SLICE_ELEMENTS,
     SORTED_SET,
     UNTIL,
     number,
     read_number,
 )
 from marram.foundation.coding.entry import TYPE_STRING
-from marram.foundation.coding.live import made_by
+from marram.foundation.coding.live import made_of
 from marram.foundation.coding.streams import CONSUMER, GROUP, NO_ID, PENDING, SET_LAST, STREAM
-from marram.foundation.native.elements import op, score_bytes
+from marram.foundation.native.digits import decimal, entry_id
+from marram.foundation.native.elements import Op, score_bytes
 from marram.storage.interchange.rdb import (
-    DOUBLE,
     FOOTER,
     LIBRARY,
+    LISTPACK_HEAD,
     TIMED_HASH,
     TIMED_VERSION,
     VERSION,
@@ -56,6 +58,7 @@ VALKEY_VERSION: Final = 80
 _NEVER: Final = b"\xff" * 8
 _SPECIAL_SCORES: Final = {253: nan, 254: inf, 255: -inf}
 _DELETED, _SAME_FIELDS = 1, 2  # flags of a stream's entry
+_U64_MAX: Final = 2**64 - 1
 
 
 class BadFooter(ValueError):
@@ -86,9 +89,18 @@ class Decoder:
     def take(self, size: int) -> bytes:
         """Consume and return the next `size` bytes."""
         if size > len(self._data) - self._at:
-            raise ValueError("cut short")
+            self._require(size)
+        start = self._at
         self._at += size
-        return self._data[self._at - size : self._at]
+        where = self._data  # a C pointer in the compiled build
+        return where[start : self._at]
+
+    def byte(self) -> int:
+        """Consume and return the next byte."""
+        if self._at == len(self._data):
+            self._require(1)
+        self._at += 1
+        return self._data[self._at - 1]
 
     def at_end(self) -> bool:
         """Return whether all bytes have been consumed."""
@@ -96,37 +108,87 @@ class Decoder:
 
     def length(self) -> int:
         """Read a length or a count."""
-        return self._length(self.take(1)[0])
+        return self._length(self.byte())
 
-    def _length(self, first: int) -> int:
-        if first < 0x40:
-            return first
-        if first < 0x80:
-            return (first & 0x3F) << 8 | self.take(1)[0]
-        if first in (0x80, 0x81):
-            return int.from_bytes(self.take(4 if first == 0x80 else 8), "big")
-        raise ValueError("no length")
+    def integer(self, width: int) -> int:
+        """Read a signed little-endian integer of one to eight bytes."""
+        data = self.take(width)
+        value = data[width - 1]
+        if value > 127:
+            value -= 256
+        for at in range(width - 2, -1, -1):
+            value = 256 * value + data[at]
+        return value
 
     def string(self) -> bytes:
         """Read a string in any encoding; an integer is returned as decimal text."""
-        first = self.take(1)[0]
+        first = self.byte()
         if first < 0xC0:
             return self.take(self._length(first))
         kind = first & 0x3F
         if kind < 3:
-            return b"%d" % int.from_bytes(self.take(1 << kind), "little", signed=True)
+            return decimal(b"", self.integer(1 << kind), b"")
         if kind != 3:
             raise ValueError("no string")
         packed, size = self.length(), self.length()
         return _lzf_decompress(self.take(packed), size)
 
-    def strings(self, each: int = 1) -> list[bytes]:
-        """Read a count, and then `count * each` strings."""
-        return [self.string() for _ in range(self.length() * each)]
+    def strings(self, count: int) -> list[bytes]:
+        """Read `count` strings."""
+        return [self.string() for _ in range(count)]
 
     def id(self) -> bytes:
         """Read a stream id, which is encoded as two lengths."""
-        return b"".join(self.length().to_bytes(8, "big") for _ in range(2))
+        ms = self.length()
+        return entry_id(ms, self.length())
+
+    def packed(self) -> int | bytes | None:
+        """Read an element of a listpack; None at its end mark."""
+        start = self._at
+        first = self.byte()
+        value: int | bytes
+        if first < 0x80:
+            value = first
+        elif first < 0xC0:
+            value = self.take(first & 0x3F)
+        elif first < 0xE0:
+            value = ((first & 0x0F) << 8 | self.byte()) - ((first & 0x10) << 8)
+        elif first < 0xF0:
+            value = self.take((first & 0x0F) << 8 | self.byte())
+        elif first == 0xF0:
+            value = self.take(int.from_bytes(self.take(4), "little"))
+        elif first <= 0xF4:
+            value = self.integer(8 if first == 0xF4 else first - 0xEF)
+        elif first == 0xFF:
+            return None
+        else:
+            raise ValueError("no listpack")
+        # Each element ends with its size, in seven bits a byte. Older servers, such as Redis 7.0,
+        # put a zero before the sizes 2**14 - 1, 2**21 - 1 and 2**28 - 1.
+        size = self._at - start
+        if self.byte() == 0:
+            self.byte()
+        while size > 127:
+            self.byte()
+            size >>= 7
+        return value
+
+    def _length(self, first: int) -> int:
+        if first < 0x40:
+            return first
+        if first < 0x80:
+            return (first & 0x3F) << 8 | self.byte()
+        if first in (0x80, 0x81):
+            return int.from_bytes(self.take(4 if first == 0x80 else 8), "big")
+        raise ValueError("no length")
+
+    def _require(self, size: int) -> None:
+        self._fill(size)
+        if size > len(self._data) - self._at:
+            raise ValueError("cut short")
+
+    def _fill(self, size: int) -> None:
+        """Try to buffer the next `size` bytes. Only the decoder of a file has more to read."""
 
 
 def _lzf_decompress(data: bytes, size: int) -> bytes:
@@ -140,6 +202,8 @@ def _lzf_decompress(data: bytes, size: int) -> bytes:
             at += control + 1
             continue
         length = control >> 5
+        if at + (length == 7) >= len(data):
+            raise ValueError("damaged")
         if length == 7:
             length += data[at]
             at += 1
@@ -170,53 +234,36 @@ def _check_end(decoder: Decoder, count: int, declared: int, unknown: int = 0xFFF
         raise ValueError("a packed value goes on after its end mark")
 
 
-def _from_listpack(data: bytes) -> Iterator[bytes]:
-    decoder, count = Decoder(data), 0
-    _, declared = struct.unpack("<IH", decoder.take(6))
-    while (first := decoder.take(1)[0]) != 0xFF:
-        size, count = 1, count + 1
-        if first < 0x80:
-            yield b"%d" % first
-        elif first < 0xC0:
-            yield decoder.take(first & 0x3F)
-            size += first & 0x3F
-        elif first < 0xE0:
-            value = (first & 0x1F) << 8 | decoder.take(1)[0]
-            yield b"%d" % (value - (1 << 13 if value >> 12 else 0))
-            size = 2
-        elif first < 0xF0:
-            length = (first & 0x0F) << 8 | decoder.take(1)[0]
-            yield decoder.take(length)
-            size = 2 + length
-        elif first == 0xF0:
-            length = int.from_bytes(decoder.take(4), "little")
-            yield decoder.take(length)
-            size = 5 + length
-        elif first <= 0xF4:
-            width = (2, 3, 4, 8)[first - 0xF1]
-            yield b"%d" % int.from_bytes(decoder.take(width), "little", signed=True)
-            size = 1 + width
-        else:
-            raise ValueError("no listpack")
-        # Each element ends with its size, in seven bits a byte. Older servers, such as Redis 7.0,
-        # put a zero before the sizes 2**14 - 1, 2**21 - 1 and 2**28 - 1.
-        if decoder.take(-(-size.bit_length() // 7))[0] == 0:
-            decoder.take(1)
-    _check_end(decoder, count, declared)
+def _listpack_values(data: bytes) -> list[int | bytes]:
+    """The elements of a listpack, each as the integer or the string that it is stored as."""
+    decoder, values = Decoder(data), []
+    _, declared = LISTPACK_HEAD.unpack(decoder.take(LISTPACK_HEAD.size))
+    while (value := decoder.packed()) is not None:
+        values.append(value)
+    _check_end(decoder, len(values), declared)
+    return values
+
+
+def _text(value: int | bytes) -> bytes:
+    return value if isinstance(value, bytes) else decimal(b"", value, b"")
+
+
+def _from_listpack(data: bytes) -> list[bytes]:
+    return [_text(value) for value in _listpack_values(data)]
 
 
 def _from_ziplist(data: bytes) -> Iterator[bytes]:
     decoder, count = Decoder(data), 0
     _, _, declared = struct.unpack("<IIH", decoder.take(10))
-    while (previous := decoder.take(1)[0]) != 0xFF:
+    while (previous := decoder.byte()) != 0xFF:
         count += 1
         if previous == 0xFE:
             decoder.take(4)
-        first = decoder.take(1)[0]
+        first = decoder.byte()
         if first < 0x40:
             yield decoder.take(first)
         elif first < 0x80:
-            yield decoder.take((first & 0x3F) << 8 | decoder.take(1)[0])
+            yield decoder.take((first & 0x3F) << 8 | decoder.byte())
         elif first == 0x80:
             yield decoder.take(int.from_bytes(decoder.take(4), "big"))
         elif 0xF1 <= first <= 0xFD:
@@ -225,106 +272,123 @@ def _from_ziplist(data: bytes) -> Iterator[bytes]:
             width = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}.get(first)
             if width is None:
                 raise ValueError("no ziplist")
-            yield b"%d" % int.from_bytes(decoder.take(width), "little", signed=True)
+            yield _text(decoder.integer(width))
     _check_end(decoder, count, declared)
 
 
 def _from_zipmap(data: bytes) -> Iterator[bytes]:
     """Yield the fields and values of a small hash, as Redis stored it before 2.6."""
     decoder, count = Decoder(data), 0
-    declared_pairs = decoder.take(1)[0]
-    while (size := decoder.take(1)[0]) != 0xFF:
+    declared_pairs = decoder.byte()
+    while (size := decoder.byte()) != 0xFF:
         if size == 0xFE:
             size = int.from_bytes(decoder.take(4), "little")
         # Only a value, and not a field, has a count of unused bytes.
-        unused = decoder.take(1)[0] if count % 2 else 0
+        unused = decoder.byte() if count % 2 else 0
         yield decoder.take(size + unused)[:size]
         count += 1
     _check_end(decoder, count // 2, declared_pairs, unknown=0xFE)
 
 
-def _from_intset(data: bytes) -> Iterator[bytes]:
+def _from_intset(data: bytes) -> list[bytes]:
     decoder = Decoder(data)
     width, count = struct.unpack("<II", decoder.take(8))
     if width not in (2, 4, 8):
         raise ValueError("no intset")
-    for _ in range(count):
-        yield b"%d" % int.from_bytes(decoder.take(width), "little", signed=True)
+    return [_text(decoder.integer(width)) for _ in range(count)]
 
 
-def _scored(items: Sequence[bytes]) -> bytes:
+def _scored(items: Sequence[bytes]) -> list[Op]:
     pairs = zip(items[::2], items[1::2], strict=True)
-    return op(ADD, [half for m, s in pairs for half in (score_bytes(float(s)), m)])
+    return [(ADD, [half for m, s in pairs for half in (score_bytes(float(s)), m)])]
 
 
-def _with_doubles(decoder: Decoder) -> bytes:
+def _sliced(
+    kind: int, read: Callable[[Decoder, int], list[bytes]], decoder: Decoder
+) -> Iterator[Op]:
+    """Read a count, and then yield an op for each slice of that many elements.
+
+    read: returns the items of so many elements. The memory of one slice is reused for the next.
+    """
+    count = decoder.length()
+    for start in range(0, count, SLICE_ELEMENTS):
+        yield kind, read(decoder, min(count - start, SLICE_ELEMENTS))
+
+
+def _pairs(decoder: Decoder, count: int) -> list[bytes]:
+    return decoder.strings(2 * count)
+
+
+def _with_doubles(decoder: Decoder, count: int) -> list[bytes]:
     items: list[bytes] = []
-    for _ in range(decoder.length()):
+    for _ in range(count):
         member = decoder.string()
-        items += (score_bytes(DOUBLE.unpack(decoder.take(8))[0]), member)
-    return op(ADD, items)
+        # RDB has the bytes of a score in the reverse order.
+        items.append(decoder.take(8)[::-1])
+        items.append(member)
+    return items
 
 
-def _with_texts(decoder: Decoder) -> bytes:
+def _with_texts(decoder: Decoder) -> list[Op]:
     """Read a sorted set whose scores are text, as Redis wrote it before 4.0."""
     items: list[bytes] = []
     for _ in range(decoder.length()):
-        member, size = decoder.string(), decoder.take(1)[0]
+        member, size = decoder.string(), decoder.byte()
         score = _SPECIAL_SCORES[size] if size in _SPECIAL_SCORES else float(decoder.take(size))
         items += (score_bytes(score), member)
-    return op(ADD, items)
+    return [(ADD, items)]
 
 
-def _quicklist(decoder: Decoder) -> bytes:
-    return op(PUSH_TAIL, [item for node in decoder.strings() for item in _from_ziplist(node)])
+def _quicklist(decoder: Decoder) -> Iterator[Op]:
+    for _ in range(decoder.length()):
+        yield PUSH_TAIL, list(_from_ziplist(decoder.string()))
 
 
-def _quicklist_2(decoder: Decoder) -> bytes:
-    items: list[bytes] = []
+def _quicklist_2(decoder: Decoder) -> Iterator[Op]:
     for _ in range(decoder.length()):
         is_packed = decoder.length() == 2
         node = decoder.string()
-        items += _from_listpack(node) if is_packed else [node]
-    return op(PUSH_TAIL, items)
+        yield PUSH_TAIL, _from_listpack(node) if is_packed else [node]
 
 
-def _entries(node: bytes, packed: bytes) -> Iterator[list[bytes]]:
-    """Yield [id, field, value, ...] for each entry of a stream's node that is not deleted."""
+def _entries(node: bytes, packed: bytes) -> list[list[bytes]]:
+    """Return [id, field, value, ...] for each entry of a stream's node that is not deleted."""
     ms, sequence = halves_of(node)
-    values = _from_listpack(packed)
-
-    def read() -> int:
-        return int(next(values))
-
-    left = read() + read()
-    common = [next(values) for _ in range(read())]
-    read()
+    values, entries = iter(_listpack_values(packed)), []
+    left = int(next(values)) + int(next(values))
+    common = [_text(next(values)) for _ in range(int(next(values)))]
+    int(next(values))
     for _ in range(left):
-        flags = read()
+        flags = int(next(values))
         # Redis stores the differences from the node's id modulo 2**64.
-        id_ = b"".join([((half + read()) % 2**64).to_bytes(8, "big") for half in (ms, sequence)])
+        its_ms = ms + int(next(values)) & _U64_MAX
+        entry = [entry_id(its_ms, sequence + int(next(values)) & _U64_MAX)]
         if flags & _SAME_FIELDS:
-            fields = [half for name in common for half in (name, next(values))]
+            for name in common:
+                entry.append(name)
+                entry.append(_text(next(values)))
         else:
-            fields = [next(values) for _ in range(2 * read())]
-        read()
+            for _ in range(2 * int(next(values))):
+                entry.append(_text(next(values)))
+        int(next(values))
         if not flags & _DELETED:
-            yield [id_, *fields]
+            entries.append(entry)
+    return entries
 
 
-def _stream(decoder: Decoder, form: int) -> bytes:
-    ops: list[bytes] = []
-    first = b""
+def _stream(decoder: Decoder, form: int) -> Iterator[Op]:
+    count, first = 0, b""
     for _ in range(decoder.length()):
-        for entry in _entries(decoder.string(), decoder.string()):
-            first = first or entry[0]
-            ops.append(op(ADD, entry))
+        node = decoder.string()
+        for entry in _entries(node, decoder.string()):
+            count, first = count + 1, first or entry[0]
+            yield ADD, entry
     added, last, deleted = decoder.length(), decoder.id(), NO_ID
-    _check_count(len(ops), added)
+    _check_count(count, added)
     if form >= 19:
         decoder.id()
         deleted, added = decoder.id(), decoder.length()
-    ops.append(op(SET_LAST, [last, number(added), deleted]))
+    yield SET_LAST, [last, number(added), deleted]
     for _ in range(decoder.length()):
         name, group_last = decoder.string(), decoder.id()
         if form >= 19:
@@ -335,25 +399,31 @@ def _stream(decoder: Decoder, form: int) -> bytes:
             read = added
         else:
             read = -1 if group_last > first else int(group_last == first)
-        ops.append(op(GROUP, [name, group_last, number(read + 1 & 2**64 - 1)]))
-        ops += _deliveries(decoder, form, name)
+        yield GROUP, [name, group_last, number(read + 1 & _U64_MAX)]
+        yield from _deliveries(decoder, form, name)
     if form >= 26:
         _skip_producers(decoder)
-    return b"".join(ops)
 
 
-def _deliveries(decoder: Decoder, form: int, group: bytes) -> Iterator[bytes]:
+def _pending(decoder: Decoder) -> dict[bytes, tuple[bytes, bytes]]:
+    """Read a group's pending entries: for each id, when it was delivered and how often."""
+    pending = {}
+    for _ in range(decoder.length()):
+        id_, time_ms = decoder.take(16), decoder.take(8)
+        pending[id_] = time_ms, number(decoder.length())
+    return pending
+
+
+def _deliveries(decoder: Decoder, form: int, group: bytes) -> Iterator[Op]:
     """Yield the ops for a group's consumers and its pending entries."""
-    pending = {
-        decoder.take(16): (decoder.take(8), number(decoder.length()))
-        for _ in range(decoder.length())
-    }
+    pending = _pending(decoder)
 
-    def of_consumer(consumer: bytes, seen_ms: bytes, count: int) -> Iterator[bytes]:
-        yield op(CONSUMER, [group, consumer, seen_ms])
+    def of_consumer(consumer: bytes, seen_ms: bytes, count: int) -> Iterator[Op]:
+        yield CONSUMER, [group, consumer, seen_ms]
         for _ in range(count):
             id_ = decoder.take(16)
-            yield op(PENDING, [group, consumer, id_, *pending[id_]])
+            time_ms, deliveries = pending[id_]
+            yield PENDING, [group, consumer, id_, time_ms, deliveries]
 
     for _ in range(decoder.length()):
         name, seen_ms = decoder.string(), decoder.take(8)
@@ -377,7 +447,7 @@ def _skip_producers(decoder: Decoder) -> None:
     decoder.id()
 
 
-def _timed_fields(decoder: Decoder) -> bytes:
+def _timed_fields(decoder: Decoder) -> list[Op]:
     first_ms = read_number(decoder.take(8))
     items: list[bytes] = []
     until: list[bytes] = []
@@ -386,22 +456,22 @@ def _timed_fields(decoder: Decoder) -> bytes:
         items += (field, decoder.string())
         if later:
             until += (number(first_ms + later - 1), field)
-    return op(ADD, items) + op(UNTIL, until)
+    return [(ADD, items), (UNTIL, until)]
 
 
-def _packed_timed_fields(decoder: Decoder) -> bytes:
+def _packed_timed_fields(decoder: Decoder) -> list[Op]:
     """Read a hash as a listpack of triples: field, value, and deadline or 0."""
     decoder.take(8)
-    words = list(_from_listpack(decoder.string()))
+    words = _from_listpack(decoder.string())
     items: list[bytes] = []
     until: list[bytes] = []
     for field, value, at_ms in zip(*[iter(words)] * 3, strict=True):
         items += (field, value)
         until += (number(int(at_ms)), field)
-    return op(ADD, items) + op(UNTIL, until)
+    return [(ADD, items), (UNTIL, until)]
 
 
-def _fields_until(decoder: Decoder) -> bytes:
+def _fields_until(decoder: Decoder) -> list[Op]:
     """Read a hash as Valkey 9 writes it: field, value, and deadline or -1."""
     items: list[bytes] = []
     until: list[bytes] = []
@@ -411,10 +481,10 @@ def _fields_until(decoder: Decoder) -> bytes:
         at_ms = decoder.take(8)
         if at_ms != _NEVER:
             until += (at_ms, field)
-    return op(ADD, items) + op(UNTIL, until)
+    return [(ADD, items), (UNTIL, until)]
 
 
-def _template_hash(decoder: Decoder, *, is_packed: bool, is_shared: bool) -> bytes:
+def _template_hash(decoder: Decoder, *, is_packed: bool, is_shared: bool) -> list[Op]:
     """Read a hash whose field names stand apart from its values, as Redis 8.10 can write it.
 
     is_packed: the values are a listpack, which begins with the number of the template.
@@ -422,14 +492,15 @@ def _template_hash(decoder: Decoder, *, is_packed: bool, is_shared: bool) -> byt
     """
     fields: list[bytes] = []
     if not is_shared:
-        fields = decoder.strings() if decoder.length() else list(_from_listpack(decoder.string()))
+        is_plain = decoder.length()
+        fields = decoder.strings(decoder.length()) if is_plain else _from_listpack(decoder.string())
     if is_packed:
         template, *values = _from_listpack(decoder.string())
         fields = decoder.templates[int(template)] if is_shared else fields
     else:
         fields = decoder.templates[decoder.length()] if is_shared else fields
-        values = [decoder.string() for _ in fields]
-    return op(ADD, [half for pair in zip(fields, values, strict=True) for half in pair])
+        values = decoder.strings(len(fields))
+    return [(ADD, [half for pair in zip(fields, values, strict=True) for half in pair])]
 
 
 # -- types that marram does not have ---------------------------------------------------------------
@@ -485,32 +556,35 @@ def _skip_timed_members(decoder: Decoder) -> None:
 def _skip_path_hash(decoder: Decoder) -> None:
     for _ in range(decoder.length()):
         decoder.string()
-        decoder.strings(2)
+        _pairs(decoder, decoder.length())
 
 
 # -- the forms -------------------------------------------------------------------------------------
 
 _Form = tuple[int | str, Callable[[Decoder], Any]]
-"""How to read a form: (marram's type, its reader), or (an unsupported type's name, a skipper)."""
+"""How to read a form: (marram's type, its reader), or (an unsupported type's name, a skipper).
+
+The reader of a string returns its bytes, and that of a collection the ops that build it.
+"""
 
 _FORMS: Final[dict[int, _Form]] = {
     0: (TYPE_STRING, lambda r: r.string()),
-    1: (LIST, lambda r: op(PUSH_TAIL, r.strings())),
-    2: (SET, lambda r: op(ADD, r.strings())),
+    1: (LIST, partial(_sliced, PUSH_TAIL, Decoder.strings)),
+    2: (SET, partial(_sliced, ADD, Decoder.strings)),
     3: (SORTED_SET, _with_texts),
-    4: (HASH, lambda r: op(ADD, r.strings(2))),
-    5: (SORTED_SET, _with_doubles),
+    4: (HASH, partial(_sliced, ADD, _pairs)),
+    5: (SORTED_SET, partial(_sliced, ADD, _with_doubles)),
     7: ("of a module", skip_module),
-    9: (HASH, lambda r: op(ADD, list(_from_zipmap(r.string())))),
-    10: (LIST, lambda r: op(PUSH_TAIL, list(_from_ziplist(r.string())))),
-    11: (SET, lambda r: op(ADD, list(_from_intset(r.string())))),
+    9: (HASH, lambda r: [(ADD, list(_from_zipmap(r.string())))]),
+    10: (LIST, lambda r: [(PUSH_TAIL, list(_from_ziplist(r.string())))]),
+    11: (SET, lambda r: [(ADD, _from_intset(r.string()))]),
     12: (SORTED_SET, lambda r: _scored(list(_from_ziplist(r.string())))),
-    13: (HASH, lambda r: op(ADD, list(_from_ziplist(r.string())))),
+    13: (HASH, lambda r: [(ADD, list(_from_ziplist(r.string())))]),
     14: (LIST, _quicklist),
-    16: (HASH, lambda r: op(ADD, list(_from_listpack(r.string())))),
-    17: (SORTED_SET, lambda r: _scored(list(_from_listpack(r.string())))),
+    16: (HASH, lambda r: [(ADD, _from_listpack(r.string()))]),
+    17: (SORTED_SET, lambda r: _scored(_from_listpack(r.string()))),
     18: (LIST, _quicklist_2),
-    20: (SET, lambda r: op(ADD, list(_from_listpack(r.string())))),
+    20: (SET, lambda r: [(ADD, _from_listpack(r.string()))]),
     **{form: (STREAM, partial(_stream, form=form)) for form in (15, 19, 21)},
 }
 _REDIS_FORMS: Final[dict[int, _Form]] = {
@@ -554,7 +628,7 @@ def read_value(form: int, decoder: Decoder) -> tuple[int, bytes]:
         value = read(decoder)
         if isinstance(type_, str):
             raise OtherType(type_)
-        return type_, value if type_ == TYPE_STRING else made_by(type_, value)
+        return type_, value if type_ == TYPE_STRING else made_of(type_, value)
     except (LookupError, OverflowError, StopIteration, RuntimeError, struct.error) as error:
         raise ValueError("no value") from error
 
@@ -573,11 +647,11 @@ def _reader_of(payload: bytes) -> Decoder:
 def value_of(payload: bytes) -> tuple[int, bytes]:
     """Decode a DUMP payload into (type, a row's value). Raises BadFooter, and as read_value()."""
     decoder = _reader_of(payload)
-    form = decoder.take(1)[0]
+    form = decoder.byte()
     while form in (NO_EVICTION, KEY_METADATA) and decoder.version < VALKEY_VERSION:
         if form == KEY_METADATA:
             skip_key_metadata(decoder)
-        form = decoder.take(1)[0]
+        form = decoder.byte()
     found = read_value(form, decoder)
     if not decoder.at_end():
         raise ValueError("there are extra bytes after the value")
