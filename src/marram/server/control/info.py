@@ -24,7 +24,7 @@ from marram.server.assembly import Node
 from marram.server.node.command_table import CommandEntry
 from marram.server.node.parameters import policy_name
 from marram.server.node.reports.problems import Problem
-from marram.server.node.reports.process import usage
+from marram.server.node.reports.process import cpu_times_s, usage
 from marram.server.node.settings import COMPATIBLE_VERSION
 from marram.server.replication import figures
 from marram.storage.tools import machine
@@ -39,15 +39,15 @@ _SHORT_BUCKETS: Final = 11
 def text(node: Node, wanted: Sequence[bytes]) -> bytes:
     """Return the reply of INFO. wanted: section names in lower case; empty for the default ones."""
     names = {name.decode("utf-8", "replace") for name in wanted} or {"default"}
+    wants_all, wants_default = bool(names & {"all", "everything"}), "default" in names
     parts = []
     for title, (build, by_default) in _SECTIONS.items():
-        name = title.lower()
-        if name in names or names & {"all", "everything"} or ("default" in names and by_default):
+        if wants_all or (wants_default and by_default) or title.lower() in names:
             fields = build(node)
             if fields is None:
                 continue
-            lines = [f"# {title}", *(f"{key}:{value}" for key, value in fields.items())]
-            parts.append("\r\n".join(lines) + "\r\n")
+            lines = [f"{key}:{value}\r\n" for key, value in fields.items()]
+            parts.append(f"# {title}\r\n{''.join(lines)}")
     return "\r\n".join(parts).encode("utf-8", "surrogateescape")
 
 
@@ -151,7 +151,7 @@ def _memory(node: Node) -> Fields:
     used = engine.memory_bytes()
     node.peak_bytes = max(node.peak_bytes, used)
     resident = usage(node.env).resident_bytes
-    limit = node.store.room.max_bytes
+    limit, system_bytes = node.store.room.max_bytes, machine.memory_bytes()
     dataset = min(engine.data_bytes(), used)
     return {
         "used_memory": used,
@@ -164,8 +164,8 @@ def _memory(node: Node) -> Fields:
         "used_memory_overhead": used - dataset,
         "used_memory_dataset": dataset,
         "used_memory_dataset_perc": f"{dataset / max(1, used):.2%}",
-        "total_system_memory": machine.memory_bytes(),
-        "total_system_memory_human": _human(machine.memory_bytes()),
+        "total_system_memory": system_bytes,
+        "total_system_memory_human": _human(system_bytes),
         "number_of_cached_scripts": node.scripts.num_cached(),
         "maxmemory": limit,
         "maxmemory_human": _human(limit),
@@ -357,10 +357,10 @@ def _replication(node: Node) -> Fields:
 
 
 def _cpu(node: Node) -> Fields:
-    used = usage(node.env)
+    user_s, system_s = cpu_times_s()
     return {
-        "used_cpu_sys": f"{used.system_s:.6f}",
-        "used_cpu_user": f"{used.user_s:.6f}",
+        "used_cpu_sys": f"{system_s:.6f}",
+        "used_cpu_user": f"{user_s:.6f}",
         "used_cpu_sys_children": "0.000000",
         "used_cpu_user_children": "0.000000",
     }

@@ -1,6 +1,6 @@
 """The memory and CPU usage of this process.
 
-Nothing is cached. On Linux without /proc, all values are zero.
+Nothing is cached. On Linux without /proc, all values of usage() are zero.
 
 Threading: any thread.
 """
@@ -16,7 +16,6 @@ from marram.foundation.env.api import Env
 
 # A page has 16 or 64 KiB on some ARM machines.
 _PAGE_BYTES: Final = mmap.PAGESIZE
-_TICKS_A_SECOND: Final = 100  # Linux's USER_HZ on every machine we know
 
 
 class Usage(NamedTuple):
@@ -34,22 +33,20 @@ def usage(env: Env) -> Usage:
         from marram.foundation.env.macos import memory_usage
 
         virtual_bytes, resident_bytes = memory_usage()
-        return Usage(resident_bytes, *os.times()[:2], virtual_bytes)
+        return Usage(resident_bytes, *cpu_times_s(), virtual_bytes)
     pages = _words(env, "/proc/self/statm")
-    # The second field, the name in parentheses, may hold blanks.
-    times = _words(env, "/proc/self/stat", after=b")")
-    if len(pages) < 2 or len(times) < 13:
+    if len(pages) < 2:
         return Usage()
-    user, system = int(times[11]), int(times[12])
-    return Usage(
-        int(pages[1]) * _PAGE_BYTES,
-        user / _TICKS_A_SECOND,
-        system / _TICKS_A_SECOND,
-        int(pages[0]) * _PAGE_BYTES,
-    )
+    return Usage(int(pages[1]) * _PAGE_BYTES, *cpu_times_s(), int(pages[0]) * _PAGE_BYTES)
 
 
-def _words(env: Env, path: str, after: bytes = b"") -> list[bytes]:
+def cpu_times_s() -> tuple[float, float]:
+    """Return the user and the system CPU time. Unlike usage(), it reads no file."""
+    times = os.times()
+    return times.user, times.system
+
+
+def _words(env: Env, path: str) -> list[bytes]:
     try:
         file = env.open(path)
     except OSError:
@@ -58,4 +55,4 @@ def _words(env: Env, path: str, after: bytes = b"") -> list[bytes]:
         text = file.read(4096, 0)
     finally:
         file.close()
-    return (text.rpartition(after)[2] if after else text).split()
+    return text.split()
