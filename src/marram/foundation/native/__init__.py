@@ -37,6 +37,7 @@ Five of the .pyx files are built from parts. Each part is a .pxd of inline C, wi
                   heap.pxd    the heap of deadlines
                   map.pxd     all of these together
                   strings.pxd changing a long string in place
+                  trimming.pxd giving a freed map's memory back to the kernel
     elements.pyx  pieces.pxd  the layout of one element
                   many.pxd    the hash table of a large collection
                   scores.pxd  the score order of a large sorted set

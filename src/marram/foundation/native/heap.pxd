@@ -15,6 +15,7 @@ from marram.foundation.native.items cimport HAS_DEADLINE, Item, deadline_of, mus
 
 cdef enum:
     _DEEPEST = 64  # the most indexes that next_due() has to remember
+    _FREED_AT_ONCE = 1 << 19  # entries; 8 MiB
 
 
 cdef struct Due:
@@ -61,6 +62,15 @@ cdef inline void _put_near(Heap* heap, Py_ssize_t place, Due one) noexcept nogil
         _set(heap, place, heap.entries[least])
         place = least
     _set(heap, place, one)
+
+
+cdef inline bint free_some_due(Heap* heap) noexcept:
+    """Shorten a long heap that has no use any more. Returns whether it was long."""
+    if heap.room <= _FREED_AT_ONCE:
+        return False
+    heap.room -= _FREED_AT_ONCE
+    heap.entries = <Due*>must_allocate(heap.room * sizeof(Due), heap.entries)
+    return True
 
 
 cdef inline void add_due(Heap* heap, Item* item) noexcept:

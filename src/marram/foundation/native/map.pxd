@@ -14,7 +14,7 @@ from cpython.ref cimport Py_DECREF
 from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport memcmp
 
-from marram.foundation.native.heap cimport Heap, change_due
+from marram.foundation.native.heap cimport Heap, change_due, free_some_due
 from marram.foundation.native.items cimport (
     AHEAD, HAS_DEADLINE, IS_EXTERNAL, IS_HIDDEN, Item, external_of, fetch, fetch_line, key_of,
     key_size_of, size_of,
@@ -53,21 +53,31 @@ cdef inline Map* new_map() except NULL:
     return map
 
 
+cdef inline bint is_large(Map* map) noexcept:
+    """Whether a map has outgrown its first region. Freeing it then takes several slices."""
+    return map.slabs.region_count > 1
+
+
 cdef inline bint free_slice(Map* map) noexcept:
     """Free a part of a map that has no other use any more. Returns whether more is left."""
     cdef Tree* tree = &map.tree
     cdef int64_t work = 0
     cdef Node* leaf
+    # The keys' order is not that of allocation, so Python unmaps nearly all of its arenas while the
+    # last few objects are freed. Therefore a slice frees only an eighth of the remaining objects.
+    cdef Py_ssize_t fewest = map.slabs.external * 7 // 8 - 4 if is_large(map) else 0
     # Items are visited only while any is external: unmapping the slabs frees the others.
     while tree.late_count and map.slabs.external:
-        if work > _SLICE_WORK:
+        if work > _SLICE_WORK or map.slabs.external < fewest:
             return True
         tree.late_count -= 1
         work += _free_unindexed(map, tree.late[tree.late_count].item)
     tree.late_count = 0
     while tree.root != NULL:
         leaf = outermost(tree, True)
-        while leaf.count and map.slabs.external and work <= _SLICE_WORK:
+        while leaf.count and map.slabs.external:
+            if work > _SLICE_WORK or map.slabs.external < fewest:
+                return True
             leaf.count -= 1
             if leaf.count >= AHEAD:
                 fetch(leaf.items[leaf.count - AHEAD])
@@ -76,7 +86,7 @@ cdef inline bint free_slice(Map* map) noexcept:
             return True
         free_last_leaf(tree)
         work += _BLOCK_WORK
-    if free_region(&map.slabs):
+    if free_region(&map.slabs) or free_some_due(&map.heap):
         return True
     PyMem_Free(tree.late)
     free_table(&map.table)

@@ -28,7 +28,7 @@ from marram.foundation.native.items cimport (
     value_of, words, words_of,
 )
 from marram.foundation.native.map cimport (
-    Map, empty_slab, find_again, find_item, free_slice, give, new_map, show,
+    Map, empty_slab, find_again, find_item, free_slice, give, is_large, new_map, show,
 )
 from marram.foundation.native.slabs cimport Slab, free_item, is_sparse, made
 from marram.foundation.native.strings cimport capacity_of, is_unshared, lengthened, write_into
@@ -40,6 +40,7 @@ from marram.foundation.native.tree cimport (
     Node, add_late, count_less, descend, fetch_ahead, find, insert, insert_late, outermost,
     take_out, take_out_many,
 )
+from marram.foundation.native.trimming cimport Trim, end_trim, take_unused
 
 from marram.foundation.native.freeing import BACKLOG
 
@@ -91,12 +92,21 @@ cdef Py_ssize_t _take_first(Map* map, bytes start, bytes stop, Item** items) noe
 
 
 def _slices(size_t map):
+    cdef bint trims = is_large(<Map*>map), in_slices = trims and _backlog.freers
+    cdef Trim trim = Trim(NULL, 0, 0)
+    # The first pass only occupies the end of the heap, which free() would give back in one go.
+    while in_slices and take_unused(&trim):
+        yield True
     while free_slice(<Map*>map):
         yield True
+    while in_slices and take_unused(&trim):
+        yield True
+    if trims:
+        end_trim(&trim)
 
 
 # Not globals of the module, because a map may outlive those when the interpreter ends.
-cdef object _slices_of = _slices, _free = BACKLOG.free
+cdef object _slices_of = _slices, _backlog = BACKLOG
 
 
 cdef class Packed:
@@ -106,7 +116,7 @@ cdef class Packed:
 
     def __dealloc__(self):
         if self._map != NULL and free_slice(<Map*>self._map):
-            _free(_slices_of(<size_t>self._map))
+            _backlog.free(_slices_of(<size_t>self._map))
 
     def retire(self):
         pass

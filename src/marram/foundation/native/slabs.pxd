@@ -61,19 +61,12 @@ cdef extern from *:
     #define marram_take_back(place) ((void)0)
     #define marram_have(place, size) ((void)0)
     #endif
-    #ifdef __GLIBC__
-    #include <malloc.h>
-    #define marram_trim() ((void)malloc_trim(0))
-    #else
-    #define marram_trim() ((void)0)
-    #endif
     """
     void* _map "marram_map"(size_t size, size_t unit) noexcept nogil
     int _unmap "munmap"(void* place, size_t size) noexcept nogil
     void _give_back "marram_give_back"(void* place, size_t size) noexcept nogil
     void _take_back "marram_take_back"(void* place) noexcept nogil
     void _have "marram_have"(void* place, size_t size) noexcept nogil
-    void _trim "marram_trim"() noexcept nogil
 
 cdef enum:
     _SLAB = 1 << 15  # the size and alignment of a slab, in bytes
@@ -204,8 +197,6 @@ cdef inline void free_slabs(Slabs* slabs) noexcept:
     PyMem_Free(slabs.regions)
     PyMem_Free(slabs.spare)
     PyMem_Free(slabs.sizes)
-    if slabs.region_count > 1:
-        _trim()
 
 
 cdef inline Item* place_of(Slab* slab, Py_ssize_t at) noexcept:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import platform
 import random
+import subprocess
 import sys
 from collections.abc import Iterator
+from itertools import pairwise
 
 import pytest
 
 import marram
+from marram.compiled import state
 from marram.foundation.coding.entry import Entry
 from marram.foundation.native.freeing import BACKLOG, Backlog
 from marram.foundation.native.packed import Packed
@@ -102,6 +106,43 @@ def test_a_map_of_any_shape_releases_all_its_values(count: int) -> None:
     while BACKLOG.free_some():
         pass
     assert sys.getrefcount(value) == unused
+
+
+FREE_A_LARGE_MAP = """
+import mmap, random
+from marram.foundation.coding.entry import Entry
+from marram.foundation.env.heap import tune_heap
+from marram.foundation.native.freeing import BACKLOG
+from marram.foundation.native.packed import Packed
+
+def show():
+    with open("/proc/self/statm") as file:
+        print(int(file.read().split()[1]) * mmap.PAGESIZE >> 20)
+
+tune_heap()
+BACKLOG.defer(True)
+show()
+packed, rng = Packed(Entry), random.Random(1)
+for value, count in (b"v" * 900, 12_000), (b"v" * 50_000, 2000):
+    for _ in range(count):
+        packed.put(rng.randbytes(8), value + b"!")
+show()
+del packed
+while BACKLOG.free_some():
+    show()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(
+    state() != "compiled" or platform.libc_ver()[0] != "glibc", reason="needs slabs and glibc"
+)
+def test_a_large_map_returns_its_memory_to_the_system_a_slice_at_a_time() -> None:
+    output = subprocess.check_output([sys.executable, "-c", FREE_A_LARGE_MAP])
+    empty, *sizes = map(int, output.split())
+    assert sizes[0] > empty + 100
+    assert sizes[-1] < empty + 10
+    assert max(before - after for before, after in pairwise(sizes)) < 20
 
 
 def test_a_walk_in_the_fallback_misses_no_key_while_tombstones_are_removed() -> None:
