@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -147,6 +148,22 @@ def test_waiters_are_served_behind_those_of_another_type_and_behind_a_rotation(
     assert ranking.result() == [b"k", b"m", 2]
     writer("RPUSH", "k", "x", "y")
     assert (rotating.result(), popping.result()) == (b"x", [b"k", b"y"])
+
+
+def test_each_waiter_that_stays_in_the_queue_is_tried_once(world: World) -> None:
+    *departed, last, idle, writer = (world.client() for _ in range(33))
+    tried: list[int] = []
+
+    def is_connected(number: int) -> bool:
+        tried.append(number)
+        return False
+
+    for client in (*departed, last, idle):
+        assert client("BLPOP", "k", 0) is PENDING
+    for number, client in enumerate([*departed, idle]):
+        client.session.is_connected = partial(is_connected, number)
+    writer("RPUSH", "k", "x")
+    assert (last.result(), tried) == ([b"k", b"x"], list(range(30)))
 
 
 def test_client_unblock_in_exec_keeps_the_position_that_the_reply_waits_for(world: World) -> None:

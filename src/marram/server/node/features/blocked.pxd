@@ -39,8 +39,14 @@ cdef class BlockedCommands:
 
     cdef bint _may_unblock(self, change, key_id) except -1
 
+    @cython.locals(tried=set, waiters=list)
+    cdef _serve_queue(self, queue, bytes key)
+
     @cython.locals(node=NodeState, entry=CommandEntry, reader=KeyspaceReader, is_step=bint)
     cdef bint _serve(self, _Waiter waiter, bytes key) except -1
+
+    @cython.locals(node=NodeState, session=Session)
+    cdef _retry(self, _Waiter waiter, bytes key)
 
     cdef _try(self, Session session, awaited, keys)
     cdef _forget(self, _Waiter waiter)

@@ -28,7 +28,7 @@ Threading: the node's thread.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from itertools import islice
 from typing import Final
@@ -84,7 +84,7 @@ class _Waiter:
         self.session = session
         self.awaited = awaited
         self.command = command
-        self.key_ids = dict.fromkeys((session.keyspace, key) for key in awaited.keys)
+        self.key_ids = {(session.keyspace, key): None for key in awaited.keys}
         self.deferred = Deferred()
         self.timer: Timer | None = None
 
@@ -185,9 +185,7 @@ class BlockedCommands:
             while self.ready:
                 key_id, _ = self.ready.popitem(last=False)
                 for queue in list(self._by_key.get(key_id, {}).values()):
-                    for waiter in _in_order(queue):
-                        if not self._serve(waiter, key_id[1]):
-                            break
+                    self._serve_queue(queue, key_id[1])
         finally:
             self._is_serving = False
             node.session, node.reply_position = before
@@ -243,6 +241,19 @@ class BlockedCommands:
             return ops is not None and ops[0] == NO_GROUP
         return True
 
+    def _serve_queue(self, queue: _Queue, key: bytes) -> None:
+        """Retry the waiters of a queue, oldest first and each at most once, while data is left.
+
+        The queue may change meanwhile. It is copied in growing parts, so the cost is
+        linear in the waiters that are tried: thousands may wait for one element.
+        """
+        tried: set[_Waiter] = set()
+        while waiters := [each for each in islice(queue, 2 * len(tried) + 2) if each not in tried]:
+            for waiter in waiters:
+                if waiter in queue and not self._serve(waiter, key):
+                    return
+            tried.update(waiters)
+
     def _serve(self, waiter: _Waiter, key: bytes) -> bool:
         """Retry one blocked command. Return whether the next one of its queue may try too."""
         user, (entry, args) = waiter.session.user, waiter.command
@@ -255,7 +266,8 @@ class BlockedCommands:
         node.session, node.reply_position = waiter.session, 0
         self._notices.command = waiter.command
         reader.begin(node.now_ms)
-        is_step, last = awaited.type == ANY_TYPE, node.store.last
+        is_step = awaited.type == ANY_TYPE
+        last = node.store.last if is_step else 0
         # Under the store's lock, reading a large value never raises Postponed (large_values.py).
         with node.store.lock:
             stored = None if is_step else reader.stored(key)
@@ -265,15 +277,15 @@ class BlockedCommands:
                 # The loop will report the disconnect, which ends the wait.
                 return True
             try:
-                with node.role.level_of(waiter.session), node.store.lock:
-                    reply = self._try(waiter.session, awaited, [key])
+                reply = self._retry(waiter, key)
             except Exception as error:
                 reply = ErrorReply(node.refusal(error))
         else:
             reply = ErrorReply(_STREAM_DELETED) if awaited.group else None
         if not isinstance(reply, Wait) and not _is_nothing(reply):
             self._forget(waiter)
-            self._tracking.note_read(waiter.session, *waiter.command)
+            if self._tracking.by_session:
+                self._tracking.note_read(waiter.session, entry, args)
             node.depend_on(reader.reads_at)
             node.settle(waiter.deferred, reply, node.reply_position)
         if is_step and node.store.last == last:
@@ -284,6 +296,16 @@ class BlockedCommands:
             self._await_expiry((waiter.session.keyspace, key), stored)
             return not _is_nothing(reply)
         return is_step or stored is not None
+
+    def _retry(self, waiter: _Waiter, key: bytes) -> Reply | Wait:
+        """Try a blocked command on one key, with the ack level of its request."""
+        node, session = self._node, waiter.session
+        # HOT: without an ack level, this saves the four interpreted calls of an empty context.
+        if session.request.acks is None:
+            with node.store.lock:
+                return self._try(session, waiter.awaited, [key])
+        with node.role.level_of(session), node.store.lock:
+            return self._try(session, waiter.awaited, [key])
 
     def _await_expiry(self, key_id: KeyId, stream: Stored | None) -> None:
         if stream is not None and (deadline_ms := deadline_of(stream)):
@@ -346,17 +368,6 @@ class BlockedCommands:
                 if key_id in self._alarms:
                     self._alarms.pop(key_id)[1].cancel()
         self._on_change()
-
-
-def _in_order(queue: _Queue) -> Iterator[_Waiter]:
-    """Yield each waiter of a queue once, oldest first. The queue may change meanwhile.
-
-    The queue is copied in growing parts, because thousands may wait for one element.
-    """
-    seen: set[_Waiter] = set()
-    while waiters := [each for each in islice(queue, 2 * len(seen) + 2) if each not in seen]:
-        yield from filter(queue.__contains__, waiters)
-        seen.update(waiters)
 
 
 def _is_nothing(reply: Reply | Wait) -> bool:
