@@ -8,13 +8,15 @@ import random
 import select
 import socket
 import threading
+import tracemalloc
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 import redis
 
-from marram.foundation.protocol.replies import ErrorReply, Simple
+from marram.foundation.protocol.replies import ErrorReply, Push, Simple
 from marram.foundation.protocol.resp import encode
 from marram.server.app import Server
 from marram.server.listeners.connection import (
@@ -251,6 +253,47 @@ def test_messages_reach_subscribers_in_order_with_their_own_replies(running: Run
         listener.command(b"PUBLISH", b"c", b"self")
         assert listener.reply().items == [b"message", b"c", b"self"]
         assert listener.reply() == 1
+
+
+def test_subscribers_share_a_message_s_bytes_each_in_its_own_protocol(running: Running) -> None:
+    def queued(server: Server) -> int:
+        """Return by how much a large message to all subscribers makes the memory grow."""
+        tracemalloc.start()
+        try:
+            assert server.node.channels.publish(b"c", large, 0) == len(listeners)
+            return tracemalloc.get_traced_memory()[0]
+        finally:
+            tracemalloc.stop()
+
+    large = bytes(100_000)
+    with ExitStack() as stack:
+        listeners = [(stack.enter_context(running.connect()), 2 + n % 2) for n in range(8)]
+        for listener, protocol in listeners:
+            listener.ask(b"HELLO", b"%d" % protocol)
+            listener.ask(b"SUBSCRIBE", b"c")
+        speaker = stack.enter_context(running.connect())
+        speaker.send(wire(b"PUBLISH", b"c", b"1") + wire(b"PUBLISH", b"c", b"2"))
+        assert speaker.replies(2) == [8, 8]
+        assert running.call(queued) < 3 * len(large)
+        for listener, protocol in listeners:
+            pushes = [Push([b"message", b"c", message]) for message in (b"1", b"2", large)]
+            expected = b"".join(encode(push, protocol) for push in pushes)
+            assert listener.read(len(expected)) == expected
+
+
+def test_the_hard_limit_holds_for_each_message_of_a_pipeline(running: Running) -> None:
+    size = len(encode(Push([b"message", b"c", b"m"]), 2))
+    publish = wire(b"PUBLISH", b"c", b"m")
+    limit = wire(b"CONFIG", b"SET", b"client-output-buffer-limit", b"pubsub %d 0 0" % (3 * size))
+    with running.connect() as listener, running.connect() as speaker:
+        listener.ask(b"SUBSCRIBE", b"c")
+        speaker.send(publish + limit + 2 * publish)
+        assert speaker.replies(4) == [1, OK, 1, 1]
+        assert len(listener.replies(3)) == 3
+        speaker.send(wire(b"MULTI") + 6 * publish + wire(b"EXEC"))
+        speaker.replies(8)
+        assert listener.rest() == b""
+        assert running.call(lambda server: server.clients.cut_off) == 1
 
 
 def test_a_subscriber_that_does_not_read_is_cut_off(tmp_path: Path) -> None:

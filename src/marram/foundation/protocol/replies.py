@@ -78,7 +78,7 @@ class ErrorReply:
         return self.text.startswith("MISCONF no room")
 
 
-# HOT: the next three classes are never mutated. They are not frozen, because a frozen dataclass
+# HOT: the next four classes are never mutated. They are not frozen, because a frozen dataclass
 # is slower to construct.
 
 
@@ -107,7 +107,7 @@ class ByKey:
 
 
 @final
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Push:
     """RESP3 push (out of band, only at the top level); RESP2 array."""
 

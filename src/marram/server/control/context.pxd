@@ -6,3 +6,4 @@ cdef class Context:
     cdef readonly object cursors
 
     cpdef check_keyspace(self, keyspace)
+    cpdef push(self, message)

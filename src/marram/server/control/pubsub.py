@@ -60,24 +60,26 @@ def _change(
     context: Context, verb: bytes, names: Sequence[bytes], change: Callable[[Session, bytes], None]
 ) -> Reply:
     """Change the subscriptions one by one, each with its acknowledgement."""
-    session, is_sharded = context.session, verb.startswith((b"ss", b"sun"))
-
-    def left() -> int:
-        sharded = len(session.shard_channels)
-        return sharded if is_sharded else session.subscriptions - sharded
-
+    session, is_sharded = context.node.session, verb.startswith((b"ss", b"sun"))
     messages = []
     for name in names:
         change(session, name)
-        messages.append(Push([verb, name, left()]))
+        messages.append(Push([verb, name, _left(session, is_sharded)]))
     # A client that unsubscribes without having subscriptions still gets one acknowledgement.
     if not names:
-        messages.append(Push([verb, None, left()]))
+        messages.append(Push([verb, None, _left(session, is_sharded)]))
     if context.in_transaction:
         return messages[0] if len(messages) == 1 else messages
     for message in messages:
         context.push(message)
     return NO_REPLY
+
+
+def _left(session: Session, is_sharded: bool) -> int:
+    """Return the count of subscriptions that an acknowledgement reports."""
+    if is_sharded:
+        return len(session.shard_channels)
+    return len(session.channels) + len(session.patterns)
 
 
 def _publish(context: Context, args: Args) -> Reply:

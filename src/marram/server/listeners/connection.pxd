@@ -1,9 +1,25 @@
 cimport cython
-from marram.foundation.protocol.resp cimport gathered
+from marram.foundation.protocol.resp cimport encode, gathered
 from marram.server.assembly cimport Node, Traffic
 from marram.server.node.session cimport Session
 from marram.server.commit cimport Committer, PendingReplies
 from marram.storage.store.commit.positions cimport LogPositions
+
+cdef long long _NOT_KNOWN
+
+
+@cython.final
+cdef class Pushes:
+    cdef object _loop
+    cdef list _due
+    cdef object _message
+    cdef bytes _wire_2
+    cdef bytes _wire_3
+
+    cdef bytes encoded(self, message, int protocol)
+    cdef flush_soon(self, Connection connection)
+    @cython.locals(due=list, connection=Connection)
+    cpdef _flush(self)
 
 
 @cython.final
@@ -23,6 +39,7 @@ cdef class Connection(PendingReplies):
     cdef Committer _committer
     cdef LogPositions _positions
     cdef Traffic _traffic
+    cdef Pushes _pushes
     cdef readonly object transport
     cdef readonly int stalled
     cdef bint _reading
@@ -30,6 +47,7 @@ cdef class Connection(PendingReplies):
     cdef object _deadlock_timer
     cdef Py_ssize_t _unsent_before
     cdef bint _eof
+    cdef object _has_ended
     cdef bint _is_finishing
     cdef list _todo
     cdef object _unread
@@ -66,7 +84,8 @@ cdef class Connection(PendingReplies):
     cpdef give_up(self, long long first, long long last)
     cdef _replace_by_errors(self, _Held entry, str why)
 
-    cpdef unsent_bytes(self)
+    @cython.locals(buffered_bytes=Py_ssize_t)
+    cpdef Py_ssize_t unsent_bytes(self) except -1
 
     cdef _add(self, bytes data, long long position, Py_ssize_t replies)
 
@@ -83,7 +102,10 @@ cdef class Connection(PendingReplies):
     cdef _hold(self, long long position, long long heartbeat, bytes data, Py_ssize_t replies)
     cdef _keep_pace(self, Py_ssize_t size_bytes)
     cdef bint _is_ahead(self) except -1
-    cdef _queue_push(self, bytes data, long long position)
+    # A limit may be too large for a C integer.
+    @cython.locals(hard_bytes=double)
+    cdef _queue_push(self, message, long long position)
+    cpdef flush_pushes(self)
     cpdef _resume(self, int reason)
     cdef _end_with_reply(self)
     cdef _handle_last_request(self, bytes data)
@@ -99,5 +121,6 @@ cdef class Connection(PendingReplies):
     cpdef _idle_limit_s(self)
     cdef _check_output(self)
     cdef _cut_off(self, str reason)
+    cpdef bint _is_abandoned(self) except -1
     cpdef _unparsed_bytes(self)
 

@@ -80,7 +80,7 @@ from typing import Any, Final
 from marram.foundation.env.tcp import set_options
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
-from marram.foundation.protocol.resp import gathered
+from marram.foundation.protocol.resp import encode, gathered
 from marram.server.assembly import Node
 from marram.server.commit import STILL_REPLICATING, Committer, PendingReplies
 from marram.server.config import ServerConfig
@@ -90,7 +90,7 @@ from marram.server.node.deferred import Deferred
 from marram.server.node.session import Buffers, Session
 from marram.server.node.settings import OutputLimit
 from marram.server.sockets.budget import AT_MAXCLIENTS, BUDGET, log_refusal
-from marram.server.sockets.socket_info import address_of, cork, is_connected
+from marram.server.sockets.socket_info import address_of, cork, end_check
 from marram.server.sockets.transport import SocketInfo, Transport
 
 _logger = logging.getLogger("marram.server")
@@ -121,6 +121,7 @@ READ_AHEAD_BYTES: Final = knob("listeners.connection.read_ahead_bytes", 64 << 10
 LOG_FAILED: Final = (
     "the log failed before this was known to be durable: it may or may not have happened"
 )
+INTERNAL_ERROR: Final = "internal error in a connection; its client is disconnected"
 _UNREAD_OUTPUT: Final = "its unread output exceeded the limit"
 _UNREAD_REPLIES: Final = "it did not read its last replies"
 _STILL_SENDING: Final = "it went on sending after a protocol error"
@@ -147,6 +148,50 @@ _ABSTRACT: Final = "every protocol has its own"
 GATHER_BYTES: Final = knob("listeners.connection.gather_bytes", 64 << 10)
 
 
+class Pushes:
+    """The work that connections share when they get pushes, such as the subscribers of a channel.
+
+    A message is encoded once for each version of RESP, and one callback flushes all connections.
+    """
+
+    __slots__ = ("_due", "_loop", "_message", "_wire_2", "_wire_3")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._due: list[Connection] = []  # while there are any, _flush() is scheduled
+        # These are the last message, and its bytes in each version of RESP that was asked for.
+        self._message: Reply = None
+        self._wire_2 = self._wire_3 = b""
+
+    def encoded(self, message: Reply, protocol: int) -> bytes:
+        """Return a message's bytes. The receivers of one message ask for them in a row."""
+        if message is not self._message:
+            self._message, self._wire_2, self._wire_3 = message, b"", b""
+        if protocol == 2:
+            self._wire_2 = self._wire_2 or encode(message, 2)
+            return self._wire_2
+        self._wire_3 = self._wire_3 or encode(message, 3)
+        return self._wire_3
+
+    def flush_soon(self, connection: Connection) -> None:
+        """Call the connection's flush_pushes() in a later callback."""
+        if not self._due:
+            self._loop.call_soon(self._flush)
+        self._due.append(connection)
+
+    def _flush(self) -> None:
+        due, self._due = self._due, []
+        # Forget the last message, which may be large.
+        self._message, self._wire_2, self._wire_3 = None, b"", b""
+        for connection in due:
+            try:
+                connection.flush_pushes()
+            except Exception as error:
+                # A fault in one connection must not keep the pushes from all later ones.
+                self._loop.call_exception_handler({"message": INTERNAL_ERROR, "exception": error})
+                connection.abort_silently()
+
+
 class ConnectionRegistry:
     """All RESP and frame connections of a server, their counters, and what they share.
 
@@ -165,6 +210,7 @@ class ConnectionRegistry:
         self.committer = committer
         self.config = config
         self.loop = loop
+        self.pushes = Pushes(loop)
         self.connections: set[Connection] = set()
         self.unauthenticated: dict[Connection, None] = {}
         """Connections that began without a login, oldest first. Some may have logged in since."""
@@ -265,6 +311,7 @@ class Connection(PendingReplies):
         "_deadlock_timer",
         "_eof",
         "_flushing",
+        "_has_ended",
         "_held",
         "_held_bytes",
         "_idle_s",
@@ -277,6 +324,7 @@ class Connection(PendingReplies):
         "_out_replies",
         "_out_since",
         "_positions",
+        "_pushes",
         "_reading",
         "_reads_past_limit",
         "_registry",
@@ -308,6 +356,7 @@ class Connection(PendingReplies):
         self._committer = registry.committer
         self._positions = registry.committer.positions
         self._traffic = registry.node.traffic
+        self._pushes = registry.pushes
         self.stalled: int = 0
         self._reading = True
         # True while reading beyond READ_AHEAD_BYTES, to avoid a deadlock with the client.
@@ -315,6 +364,7 @@ class Connection(PendingReplies):
         self._deadlock_timer: asyncio.TimerHandle | None = None  # runs while reading is paused
         self._unsent_before = _RESUMED  # bytes in the transport's buffer when the timer was set
         self._eof = False
+        self._has_ended: Callable[[], object] | None = None  # the end_check() of `transport`
         self._is_finishing = False  # close after the deferred reply
         self._todo: list[Any] = []  # requests that are parsed and not run, while stalled
         self._unread = bytearray()  # the unparsed bytes that arrived after `_todo`
@@ -327,7 +377,7 @@ class Connection(PendingReplies):
         # How many leading pieces and replies of `_out` need no commit, and so survive a failed
         # commit.
         self._sure_pieces = self._sure_replies = 0
-        self._flushing = False  # a _flush_pushes() is scheduled
+        self._flushing = False  # a flush_pushes() is scheduled
         self._may_have_push = False  # `_out` may contain a push
         # `waits_for_position` and `waits_for_heartbeat` describe the first entry of `_held` that
         # actually has to wait.
@@ -365,7 +415,7 @@ class Connection(PendingReplies):
         return 0
 
     def _push(self, reply: Reply, position: int) -> None:
-        """Encode a push, such as a pub/sub message, and pass it to _queue_push()."""
+        """Pass a push, such as a pub/sub message, to _queue_push() if the protocol has pushes."""
         raise AssertionError(_ABSTRACT)
 
     def _limits(self) -> OutputLimit:
@@ -520,7 +570,7 @@ class Connection(PendingReplies):
 
     def use_transport(self, transport: Transport) -> None:
         """Send replies through `transport` from now on (while_busy.py)."""
-        self.transport = transport
+        self.transport, self._has_ended = transport, None
 
     def close_transport(self) -> None:
         """Close gracefully. All replies have been written, unless a command is still deferred."""
@@ -559,7 +609,7 @@ class Connection(PendingReplies):
         # Flush in a later callback, because the running command may still produce a last reply.
         if not self._flushing:
             self._flushing = True
-            self._registry.loop.call_soon(self._flush_pushes)
+            self._registry.loop.call_soon(self.flush_pushes)
 
     def close_after_error(self) -> None:
         """Like close_when_sent(), but first read and discard what the client is still sending.
@@ -593,7 +643,8 @@ class Connection(PendingReplies):
 
     def unsent_bytes(self) -> int:
         """Return the size of all output that has not been sent yet."""
-        return self._out_bytes + self._held_bytes + self.transport.get_write_buffer_size()
+        buffered_bytes = self.transport.get_write_buffer_size()
+        return self._out_bytes + self._held_bytes + buffered_bytes
 
     def tick(self) -> None:
         """Check the timeouts and the output limits. Called every second."""
@@ -711,19 +762,22 @@ class Connection(PendingReplies):
         """Whether replies are held, and the client is over a stretch ahead of the commits."""
         return len(self._held) > 0 and self._positions.committed < self._resumes_at
 
-    def _queue_push(self, data: bytes, position: int) -> None:
+    def _queue_push(self, message: Reply, position: int) -> None:
         """Queue a push, in order with the replies. It is flushed in a later callback."""
-        if self.transport.is_closing() or self.stalled & (DRAINING | FAREWELL):
+        # HOT: a PUBLISH runs this method once for each subscriber.
+        if self.transport.is_closing() or (self.stalled and self.stalled & (DRAINING | FAREWELL)):
             return
-        self._add(data, position, 0)
+        self._add(self._pushes.encoded(message, self.session.protocol), position, 0)
         self._may_have_push = True
         if not self._flushing:
             self._flushing = True
-            self._registry.loop.call_soon(self._flush_pushes)
-        if 0 < self._limits().hard_bytes < self.unsent_bytes():
+            self._pushes.flush_soon(self)
+        hard_bytes = self._limits().hard_bytes
+        if 0 < hard_bytes < self.unsent_bytes():
             self._cut_off(_UNREAD_OUTPUT)
 
-    def _flush_pushes(self) -> None:
+    def flush_pushes(self) -> None:
+        """Send or hold the output that was added outside of a run; close if that is due."""
         self._flushing = False
         self.flush()
         self._may_have_push = bool(self._out)
@@ -909,7 +963,13 @@ class Connection(PendingReplies):
 
     def _is_connected(self) -> bool:
         """Whether the client can still receive a reply. The loop may not know yet that it left."""
-        return not self.stalled & CLOSING and is_connected(self.transport)
+        return not (self.stalled & CLOSING or self.transport.is_closing() or self._is_abandoned())
+
+    def _is_abandoned(self) -> bool:
+        """Whether the kernel knows that the client has closed its end. This costs a system call."""
+        if self._has_ended is None:
+            self._has_ended = end_check(self.transport)
+        return bool(self._has_ended())
 
     def _unparsed_bytes(self) -> int:
         """Return the size of the incomplete request in the parser."""

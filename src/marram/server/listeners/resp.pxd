@@ -39,7 +39,6 @@ cdef class RespConnection(Connection):
     cdef RequestParser _parser
     cdef bint _authenticated
     cdef bint _is_new
-    cdef object _has_ended
     cdef EpollTransport _epoll_transport
 
     @cython.locals(parser=RequestParser, committer=Committer)
@@ -53,7 +52,6 @@ cdef class RespConnection(Connection):
     cpdef _run(self, list requests)
 
     cdef Py_ssize_t _encode(self, list pieces, list request, reply) except -1
-    cpdef bint _is_abandoned(self) except -1
     cdef _end_sure_replies(self)
     cdef answer(self)
 

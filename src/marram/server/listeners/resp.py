@@ -58,6 +58,7 @@ from marram.server.listeners.connection import (
     CLOSING,
     DEFERRED,
     GATHER_BYTES,
+    INTERNAL_ERROR,
     LOG_FAILED,
     OUT_HIGH_BYTES,
     TURN_REQUESTS,
@@ -70,7 +71,6 @@ from marram.server.logs import event
 from marram.server.node.deferred import Deferred
 from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.settings import OutputLimit
-from marram.server.sockets.socket_info import end_check
 from marram.server.sockets.transport import Transport
 from marram.storage.store.clock import ask
 
@@ -115,7 +115,7 @@ _NO_REPLY, _OK, _OK_WIRE = NO_REPLY, OK, OK.wire
 class RespConnection(Connection):
     """One client that speaks RESP."""
 
-    __slots__ = ("_authenticated", "_epoll_transport", "_has_ended", "_is_new", "_parser")
+    __slots__ = ("_authenticated", "_epoll_transport", "_is_new", "_parser")
 
     def __init__(self, registry: ConnectionRegistry, limits: RespLimits) -> None:
         super().__init__(registry)
@@ -123,7 +123,6 @@ class RespConnection(Connection):
         self._is_new = True  # no bytes have arrived
         self._authenticated = False  # the login state that the parser's limits were last set for
         self._epoll_transport: EpollTransport | None = None  # `transport`, if it is of this type
-        self._has_ended: Callable[[], object] | None = None
 
     def connection_made(self, transport: Transport) -> None:
         """See Connection."""
@@ -135,7 +134,6 @@ class RespConnection(Connection):
     def use_transport(self, transport: Transport) -> None:
         """See Connection."""
         self._epoll_transport = transport if type(transport) is EpollTransport else None
-        self._has_ended = None
         super().use_transport(transport)
 
     def handle_input(self, data: bytes) -> None:
@@ -231,11 +229,6 @@ class RespConnection(Connection):
         self.close_when_sent()
         return True
 
-    def _is_abandoned(self) -> bool:
-        if self._has_ended is None:
-            self._has_ended = end_check(self.transport)
-        return bool(self._has_ended())
-
     def _end_sure_replies(self) -> None:
         """Set the replies so far apart: they need no commit, so a failed commit must spare them."""
         if self._committer.next_heartbeat or self._out_bytes >= _GATHER_BYTES:
@@ -306,7 +299,7 @@ class RespConnection(Connection):
             self.flush()
 
     def _push(self, reply: Reply, position: int) -> None:
-        self._queue_push(encode(reply, self.session.protocol), position)
+        self._queue_push(reply, position)
 
     def _unknown_outcome(self, replies: int, why: str = LOG_FAILED) -> bytes:
         return encode(ErrorReply(f"OUTCOMEUNKNOWN {why}"), 2) * replies
@@ -315,9 +308,11 @@ class RespConnection(Connection):
         return TOO_MANY
 
     def _limits(self) -> OutputLimit:
-        settings = self._node.settings
-        subscriber = self.session.subscriptions or self.session.monitoring
-        return settings.pubsub_output if subscriber else settings.normal_output
+        settings, session = self._node.settings, self.session
+        # HOT: the count of subscriptions is a property, which compiled code would look up by name.
+        if session.channels or session.patterns or session.shard_channels or session.monitoring:
+            return settings.pubsub_output
+        return settings.normal_output
 
     def _unparsed_bytes(self) -> int:
         return self._parser.buffered_bytes
@@ -797,7 +792,7 @@ class EpollListener:
 
     def _report(self, transport: Transport, error: Exception) -> None:
         """Log a bug of ours, and disconnect only the client that hit it."""
-        self._log_error("internal error in a connection; its client is disconnected", error)
+        self._log_error(INTERNAL_ERROR, error)
         transport.abort()
 
     def _log_error(self, message: str, error: Exception) -> None:

@@ -105,9 +105,8 @@ class Channels:
     def audience(self, channel: bytes) -> int:
         """Return the number of deliveries that a message to this channel would make."""
         found = self.count(channel)
-        for glob, listeners in self._patterns.values():
-            if glob.matches(channel):
-                found += len(listeners)
+        for _, sessions in self._matching(channel):
+            found += len(sessions)
         return found
 
     def publish(self, channel: bytes, message: bytes, position: int) -> int:
@@ -126,15 +125,11 @@ class Channels:
         listeners = self._channels.get(channel)
         if listeners:
             push = Push([self._prefix + b"message", channel, message])
-            for session in _receivers(listeners, channel, message):
-                session.push(push, position)
-                found += 1
-        for pattern, (glob, sessions) in list(self._patterns.items()):
-            if glob.matches(channel) and (wildcards or pattern == channel):
+            found += _send(push, _receivers(listeners, channel, message), position)
+        for pattern, sessions in self._matching(channel):
+            if wildcards or pattern == channel:
                 push = Push([b"pmessage", pattern, channel, message])
-                for session in _receivers(sessions, channel, message):
-                    session.push(push, position)
-                    found += 1
+                found += _send(push, _receivers(sessions, channel, message), position)
         return found
 
     # -- figures -----------------------------------------------------------------------------------
@@ -150,6 +145,14 @@ class Channels:
     def num_patterns(self) -> int:
         """Return the number of distinct patterns that have subscribers."""
         return len(self._patterns)
+
+    def _matching(self, channel: bytes) -> list[tuple[bytes, dict[Session, None]]]:
+        """Return the patterns that match a channel, each with its subscribers."""
+        found = []
+        for pattern, (glob, sessions) in self._patterns.items():
+            if glob.matches(channel):
+                found.append((pattern, sessions))
+        return found
 
     def _of(self, session: Session) -> Mapping[bytes, None]:
         return session.shard_channels if self._prefix else session.channels
@@ -177,12 +180,19 @@ def key_in(channel: bytes, message: bytes | None = None) -> bytes | None:
     return channel[match.end() :] if match[1] == b"space" else message
 
 
+def _send(push: Push, sessions: list[Session], position: int) -> int:
+    """Send one message to each session, and return their number."""
+    for session in sessions:
+        session.push(push, position)
+    return len(sessions)
+
+
 def _receivers(sessions: Iterable[Session], channel: bytes, message: bytes) -> list[Session]:
     """Return those that may get a message. It is a copy, because a push may close a session."""
-    found = list(sessions)
+    found, user = list(sessions), None
     for session in found:
-        # HOT: the channel is examined only if some user has key patterns.
-        if session.user.readable is not None:
+        # HOT: the channel is examined only if some user has key patterns. Most share one user.
+        if session.user is not user and (user := session.user).readable is not None:
             key = key_in(channel, message)
             return found if key is None else [s for s in found if s.user.may_be_notified(key)]
     return found
