@@ -127,6 +127,21 @@ cdef bytes _written(Queue queue, Py_ssize_t start, Py_ssize_t count, bint is_rep
     return made
 
 
+cdef void _keep_first(Queue queue, Piece* piece) noexcept:
+    """Remove all elements of a piece but the first."""
+    cdef byte* second = _next(piece.memory + piece.start)
+    cdef byte* at = second
+    cdef byte* end = piece.memory + piece.stop
+    cdef uint32_t size, weight = 0
+    while at < end:
+        _text(at, &size)
+        weight += size
+        at += _needs(size)
+    queue._weight -= weight
+    queue._count -= piece.count - 1
+    piece.stop, piece.count = second - piece.memory, 1
+
+
 cdef class Queue(Collection):
     def __dealloc__(self):
         cdef size_t at
@@ -193,13 +208,16 @@ cdef class Queue(Collection):
 
     cpdef pop(self, Py_ssize_t count, bint at_head):
         cdef Piece* piece
+        cdef size_t place
         while count > 0 and self._count:
-            if at_head:
-                piece = &self._pieces[self._first]
-                self._cut(0, piece.memory + piece.start)
-            else:
-                piece = &self._pieces[self._end - 1]
-                self._cut(self._end - 1 - self._first, _before(piece.memory + piece.stop))
+            place = 0 if at_head else self._end - 1 - self._first
+            piece = &self._pieces[self._first + place]
+            if 1 < piece.count <= count:
+                count -= piece.count - 1
+                _keep_first(self, piece)
+            self._cut(
+                place, piece.memory + piece.start if at_head else _before(piece.memory + piece.stop)
+            )
             count -= 1
 
     cpdef insert(self, Py_ssize_t index, bytes item):
