@@ -89,6 +89,16 @@ def editing(
     return edit_of(reply, reader.keyspace, key, STREAM, ops, takes_away)
 
 
+def _batch_of(reply: Reply, changes: list[Change]) -> Batch:
+    """The batch of these EDITs."""
+    if len(changes) != 1:
+        return Batch(reply, changes)
+    # HOT: the store writes and applies an Edit faster than a list of changes.
+    _, keyspace, key, ops, takes_away, _ = changes[0]
+    assert ops is not None
+    return edit_of(reply, keyspace, key, STREAM, ops, bool(takes_away))
+
+
 def wall_ms(reader: KeyspaceReader) -> int:
     """The wall clock's time. Ids and delivery times use it, and not the store's clock."""
     return reader.now_ms - reader.ahead_ms
@@ -284,7 +294,7 @@ class _Read:
                     claim.deliver(ids)
                 found.append((key, stream.bulks(ids[0], ids[-1])))
             changes += claim.changes(reader, key, True)
-        return Batch(ByKey(found), changes) if found else NULL_ARRAY
+        return _batch_of(ByKey(found), changes) if found else NULL_ARRAY
 
 
 def _read_options(args: Args, of_group: bool) -> _Read:
@@ -593,7 +603,7 @@ def xclaim(reader: KeyspaceReader, args: Args) -> Batch:
             claim.take(id_, least_ms)
     if last is not None and last > group.last:
         claim.advance(last, group.read)
-    return Batch(claim.shown, claim.changes(reader, args[1], bool(claim.shown)))
+    return _batch_of(claim.shown, claim.changes(reader, args[1], bool(claim.shown)))
 
 
 def xautoclaim(reader: KeyspaceReader, args: Args) -> Batch:
@@ -619,7 +629,7 @@ def xautoclaim(reader: KeyspaceReader, args: Args) -> Batch:
             break
         claim.take(id_, least_ms)
     reply = [id_text(onward), claim.shown, claim.deleted]
-    return Batch(reply, claim.changes(reader, args[1], bool(claim.shown)))
+    return _batch_of(reply, claim.changes(reader, args[1], bool(claim.shown)))
 
 
 # -- declarations ----------------------------------------------------------------------------------
