@@ -16,7 +16,7 @@ from marram.commands import long_double
 from marram.commands.grammar import declare
 from marram.commands.spec import NOT_A_FLOAT, Args, CommandError, integer
 from marram.commands.values import string_entry
-from marram.foundation.coding.batch import Batch, put, put_of
+from marram.foundation.coding.batch import Batch, put_of
 from marram.foundation.coding.entry import deadline_of, string_of
 from marram.foundation.native.digits import decimal
 from marram.storage.store.keyspace_reader import KeyspaceReader
@@ -78,7 +78,7 @@ def incrbyfloat(reader: KeyspaceReader, args: Args) -> Batch:
     except long_double.Infinite:
         raise CommandError(_INFINITE) from None
     at_ms = 0 if entry is None else entry.deadline_ms
-    return Batch(text, [put(reader.keyspace, args[1], text, at_ms)])
+    return put_of(text, reader.keyspace, args[1], text, at_ms)
 
 
 def _number(text: bytes) -> long_double.Number | None:

@@ -138,8 +138,8 @@ def _walk(shorter: bytes, longer: bytes, rows_are_first: bool) -> list[Run]:
         # If they are the second's, it does so where a cell does not exceed the one above.
         stays = rows[at] if rows_are_first else _gains(rows[at - 1] ^ rows[at], column)
         stop = (~stays & _ones(column)).bit_length()
-        match = longer.rfind(shorter[at - 1], 0, column)
-        if match < 0 or match + 1 < stop:
+        match = longer.rfind(shorter[at - 1], max(0, stop - 1), column)
+        if match < 0:
             at, column = at - 1, stop
             continue
         end, column = at, match + 1

@@ -111,9 +111,10 @@ def _docs(context: Context, args: Args) -> Reply:
 
 
 def _list(context: Context, args: Args) -> Reply:
-    commands = [
-        each for command in context.node.commands for each in (command, *command.subcommands)
-    ]
+    commands: list[Command] = []
+    for command in context.node.commands:
+        commands.append(command)
+        commands += command.subcommands
     if len(args) == 2:
         return [command.name.encode() for command in commands]
     if len(args) != 5 or args[2].upper() != b"FILTERBY":
