@@ -120,8 +120,8 @@ BUGS = {
     "a late body keeps its user's former rights": _bug(
         "without_commands",
         "server/listeners/calls.py",
-        "session.log_in(current)",
-        "session.log_in(user)",
+        "_no_close, current)",
+        "_no_close, user)",
     ),
     "a script keeps its user's former rights": _bug(
         "without_these_keys",

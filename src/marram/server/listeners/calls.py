@@ -394,7 +394,7 @@ class Calls:
         current = node.users.get(user.name)
         if current is None or not current.is_on or _has_lost_login(current, user):
             raise _unauthorized("the user was removed, changed or turned off")
-        session = node.open_session(peer_address, local_address, _no_push, _no_close)
+        session = node.open_session(peer_address, local_address, _no_push, _no_close, current)
         call = Call(
             node,
             self._committer,
@@ -407,7 +407,6 @@ class Calls:
         )
         session.close = call.end
         session.is_connected = call.check_client
-        session.log_in(current)
         session.lib_name = OWN_CLIENT
         # Use RESP3, so that replies keep their types, such as maps and doubles.
         session.set_protocol(3)
