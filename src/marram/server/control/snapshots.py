@@ -196,9 +196,10 @@ def _slice(snapshot: OpenSnapshot, args: Args, lock: Lock, ahead_ms: int, pause:
         if passed > PASSED_KEYS:
             pause()
             passed = 0
-        takes_all = served is None and not (has_deadlines or keys_only) and len(found) <= left
+        takes_all = served is None and not keys_only and len(found) <= left
         # HOT: if every key found is wanted as it is, add them all without a loop in Python.
-        size = add_pairs(rows, found, room) if takes_all else -1
+        add = _add_with_deadlines if has_deadlines else add_pairs
+        size = add(rows, found, room) if takes_all else -1
         key = found[-1][0]
         if size >= 0:
             left, room = left - len(found), room - size
@@ -222,6 +223,18 @@ def _slice(snapshot: OpenSnapshot, args: Args, lock: Lock, ahead_ms: int, pause:
         if not left or room <= 0:
             return [key if reverse else key + b"\0", rows]
     return [None, rows]
+
+
+def _add_with_deadlines(
+    rows: list[bytes | int], found: list[tuple[bytes, Stored]], room: int
+) -> int:
+    """add_pairs(), with a 0 after each value: a value that is plain bytes has no deadline."""
+    pairs: list[bytes] = []
+    if (size := add_pairs(pairs, found, room)) >= 0:
+        at = len(rows)
+        rows += [0] * (3 * len(found))
+        rows[at::3], rows[at + 1 :: 3] = pairs[::2], pairs[1::2]
+    return size
 
 
 def _scan_options(args: Args) -> tuple[int, bool, bool, bool]:
