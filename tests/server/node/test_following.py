@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -223,6 +224,37 @@ def test_a_node_whose_store_has_failed_serves_no_stale_read(net: Net) -> None:
     net.advance(2000)
     for words in (("GET", "k"), ("SCAN", 0), ("DBSIZE",)):
         assert client.error(*words).startswith("MOVED")
+
+
+def test_a_follower_routes_all_commands_but_the_reads_of_readonly_clients(
+    net: Net, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world, routed = net.worlds["c"], []
+    reader, other, redirect = world.client(), world.client(), world.node.router.redirect
+    reader("READONLY")
+    monkeypatch.setattr(
+        world.node.router, "redirect", lambda *args: routed.append(args[2][0]) or redirect(*args)
+    )
+    assert (reader("GET", "k"), reader("MGET", "k", "l"), routed) == (None, [None, None], [])
+    assert reader.error("SET", "k", "v").startswith("MOVED")
+    assert other.error("GET", "k").startswith("MOVED")
+    assert routed == [b"SET", b"GET"]
+
+
+@pytest.mark.parametrize("cause", ["its store fails", "its admission is undone"])
+def test_a_follower_ends_stale_reads_without_waiting_for_the_nodes_tick(
+    net: Net, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    client, member = net.worlds["c"].client(), membership(net, "c")
+    assert (client("READONLY"), client("GET", "other")) == (OK, None)
+    if cause == "its store fails":
+        fail_store(net)
+    else:
+        member._ballot = replace(member._ballot, has_joined=False)
+        monkeypatch.setattr("marram.server.raft.membership.read_row", lambda *_: None)
+        member.tick(net.worlds["c"].env.monotonic_ns())
+        assert member.is_joining
+    assert client.error("GET", "other").startswith(("MOVED", "CLUSTERDOWN"))
 
 
 # -- the log ---------------------------------------------------------------------------------------

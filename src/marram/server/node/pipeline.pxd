@@ -20,11 +20,13 @@ cdef class Pipeline(Runner):
     cdef readonly object scripts
     cdef readonly object libraries
     cdef readonly object upkeep
+    cdef bint _serves_stale_reads
 
     @cython.locals(entry=CommandEntry)
     cpdef execute(self, Session session, list args)
 
     cdef bint _takes_fast_path(self, Session session, CommandEntry entry, list args) except -1
+    cdef bint _is_stale_read(self, Session session, CommandEntry entry) except -1
 
     @cython.locals(entry=CommandEntry)
     cdef _attempt(self, Session session, list args)

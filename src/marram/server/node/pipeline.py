@@ -20,7 +20,9 @@ A command takes these steps, which _attempt() lists:
 The fast path takes only steps 4 and 5. It is for data commands and scripts whose arity and keys are
 right, while `needs_checks` is set neither on the session nor on the node. Without it, execute()
 takes nearly three times as long for a GET. Clients that wait, track keys or monitor refuse no
-command, so they set only `is_observed`, and leave the fast path open.
+command, so they set only `is_observed`, and leave the fast path open. A follower has `needs_checks`
+set, because it redirects clients. If that is the only reason, the reads of READONLY sessions still
+take the fast path.
 
 execute() never raises because of what a client sent; it returns an ErrorReply. A refused command
 changes nothing, and inside MULTI it makes EXEC fail. Clients send MULTI and ACKS together with the
@@ -116,6 +118,9 @@ class Pipeline(Runner):
     observers: Observers
     upkeep: Upkeep
 
+    # `needs_checks` is set only because this node is a follower, and it answers stale reads.
+    _serves_stale_reads: bool
+
     # -- sessions ----------------------------------------------------------------------------------
 
     def open_session(
@@ -206,7 +211,9 @@ class Pipeline(Runner):
 
     def _takes_fast_path(self, session: Session, entry: CommandEntry, args: list[bytes]) -> bool:
         """Whether no check could refuse this command, and nothing holds it back."""
-        if session.needs_checks or self.needs_checks or not entry.least <= len(args) <= entry.most:
+        if session.needs_checks or not entry.least <= len(args) <= entry.most:
+            return False
+        if self.needs_checks and not self._is_stale_read(session, entry):
             return False
         if not entry.fast_path:
             return entry.is_script and self.served is None
@@ -224,6 +231,15 @@ class Pipeline(Runner):
             return self.served is None and self.check_keys(entry, args) is None
         return 0 < len(args[1]) <= self._max_key_bytes and (
             self.served is None or (session.keyspace == 0 and self.served[slot_of(args[1])] > 0)
+        )
+
+    def _is_stale_read(self, session: Session, entry: CommandEntry) -> bool:
+        """Whether a follower answers this command from its own data, instead of redirecting it."""
+        return (
+            self._serves_stale_reads
+            and session.is_readonly
+            and not (entry.may_write or entry.is_script)
+            and self._writer.group_commit.failure is None
         )
 
     # -- the steps ---------------------------------------------------------------------------------
@@ -458,7 +474,7 @@ class Pipeline(Runner):
     # -- the flags ---------------------------------------------------------------------------------
 
     def roles_changed(self) -> None:
-        """Called when the node's role changes whether it refuses reads or writes."""
+        """Called when the node's role changes whether it refuses or redirects commands."""
         self.commands.guard_writes(bool(self.role.write_refusal))
         if self.role.write_refusal:
             self.waiting.end_writers()
@@ -472,15 +488,16 @@ class Pipeline(Runner):
         settings or of the role, and in every tick, because redirects_clients and is_stuck() are
         derived from state that can change without notice.
         """
-        self.needs_checks = (
+        may_stop_reads = (
             self.clients.paused
             or bool(self.role.read_refusal)
-            or self.router.redirects_clients
             or self.scripts.is_busy
             or bool(self.large_values.moving)
             or self.closed
             or self.store.room.is_stuck(self.store.engine)
         )
+        self.needs_checks = may_stop_reads or self.router.redirects_clients
+        self._serves_stale_reads = not may_stop_reads and self.router.serves_stale_reads
 
     def _update_is_observed(self) -> None:
         """Recompute `is_observed`. The parts that own its inputs call this at each change."""

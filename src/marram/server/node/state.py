@@ -88,6 +88,13 @@ class Router(Protocol):
         """Whether this node is in a cluster and does not lead, or is a replica of one shard."""
 
     @property
+    def serves_stale_reads(self) -> bool:
+        """Whether READONLY sessions may read their shard's keys here, although others are sent on.
+
+        When this turns False, roles_changed() is called at once, unless the store has failed.
+        """
+
+    @property
     def cluster_mode(self) -> str:
         """The cluster mode that is in force; outside a cluster, the option's value."""
 

@@ -143,6 +143,11 @@ class MemberState:
         """Whether commands are being held back until there is a leader."""
         return bool(self.replication.node.clients.is_leaderless)
 
+    def set_roster(self, roster: Roster) -> None:
+        """Replace the roster. A node that it leaves out may be joining, and must serve no reads."""
+        self.roster = roster
+        self.replication.node.roles_changed()
+
     def rules(self, since: int) -> AckRules:
         """The rules that commit writes, for a leadership whose first batch is `since`."""
         return AckRules(since=since, me=self.node_id, voters=self.roster.members.sets)

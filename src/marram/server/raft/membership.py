@@ -754,7 +754,7 @@ class Membership(MemberState):
             self.shard.load()
             return
         self._row, self._row_tip = value, self._tip
-        self.roster = Roster(NO_SHARD, Members()) if value is None else decode(value)
+        self.set_roster(Roster(NO_SHARD, Members()) if value is None else decode(value))
         self.election.set_members(self.roster.members)
         is_member = self.node_id in self.roster.members.all_nodes
         if (

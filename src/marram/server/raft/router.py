@@ -31,6 +31,11 @@ class ClusterRouter:
         return not self._membership.leads
 
     @property
+    def serves_stale_reads(self) -> bool:
+        """Whether READONLY clients may read here."""
+        return routing.serves_stale_reads(self._membership)
+
+    @property
     def cluster_mode(self) -> str:
         """The cluster mode that is in force at this node (rule mode-is-stored)."""
         return self._membership.shard.mode

@@ -69,7 +69,7 @@ def refusal(
             return f"ERR {option} option of SORT denied in Cluster mode."
     if membership.leads or membership.is_seeking:
         return ""
-    if session.is_readonly and not writes and _serves_stale_reads(membership):
+    if session.is_readonly and not writes and serves_stale_reads(membership):
         return ""
     address = membership.address_of(_next_node(membership)).get("resp")
     if membership.leader == membership.node_id:
@@ -81,7 +81,7 @@ def refusal(
     return redirect(slots.pop() if slots else 0, address)
 
 
-def _serves_stale_reads(membership: Membership) -> bool:
+def serves_stale_reads(membership: Membership) -> bool:
     """Whether READONLY clients may read here: not while joining, nor after the store failed."""
     return not membership.is_joining and membership.replication.node.store.failure is None
 

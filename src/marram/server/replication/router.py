@@ -38,6 +38,11 @@ class ServerRouter:
             return True
 
     @property
+    def serves_stale_reads(self) -> bool:
+        """Return False: READONLY has no effect here."""
+        return False
+
+    @property
     def cluster_mode(self) -> str:
         """The value of --cluster-mode, which has no effect here."""
         return self._node.settings.replication.cluster_mode

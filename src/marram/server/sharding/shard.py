@@ -113,11 +113,12 @@ class Shard(OwnSlots):
             rows[NEW_KEY] = b""
         mode = self.mode_rows(COMPATIBLE if self.joins_others else self.mode)
         # The slots are loaded by the shard's id, which is in the roster.
-        before, self._state.roster = self._state.roster, roster
+        before = self._state.roster
+        self._state.set_roster(roster)
         try:
             self.write(known, Moves(), [*(self._row(*each) for each in rows.items()), *mode])
         except Error:
-            self._state.roster = before
+            self._state.set_roster(before)
             raise
 
     def on_clear(self, batch: Batch) -> Batch:
