@@ -47,12 +47,12 @@ cdef class RespConnection(Connection):
     @cython.locals(
         node=Node, session=Session, positions=LogPositions, out=list, count=Py_ssize_t,
         at=Py_ssize_t, expected=Py_ssize_t, position="long long", transport=EpollTransport,
-        may_be_slow=bint, request=list,
+        may_be_slow=bint, request=list, queued=Py_ssize_t,
     )
     cpdef _run(self, list requests)
 
     cdef Py_ssize_t _encode(self, list pieces, list request, reply) except -1
-    cdef _end_sure_replies(self)
+    cdef _end_sure_replies(self, bint only_queued)
     cdef answer(self)
 
     @cython.locals(transport=EpollTransport, out=list, size=Py_ssize_t)

@@ -167,6 +167,7 @@ class RespConnection(Connection):
         node.begin_turn()
         count = len(requests)
         at = 0
+        queued = 0  # replies to MULTI, and to what it has queued
         # The keys of the requests before index `expected` have been prefetched.
         expected = 0 if count > 1 else count
         while at < count and at < _TURN_REQUESTS and not self.stalled:
@@ -181,13 +182,14 @@ class RespConnection(Connection):
                 break
             if position > self._out_position:
                 if out and not self._out_position:
-                    self._end_sure_replies()
+                    self._end_sure_replies(len(out) == queued == at - 1)
                 self._out_position = position
             if reply is not _NO_REPLY:
                 if type(reply) is ErrorReply and self._closes_instead(reply):
                     break
                 self._out_bytes += self._encode(out, request, reply)
                 self._out_replies += 1
+                queued += session.queue is not None
                 if self._out_bytes > _OUT_HIGH_BYTES:
                     # This stalls the connection if the transport is full.
                     self.flush()
@@ -229,9 +231,13 @@ class RespConnection(Connection):
         self.close_when_sent()
         return True
 
-    def _end_sure_replies(self) -> None:
-        """Set the replies so far apart: they need no commit, so a failed commit must spare them."""
-        if self._committer.next_heartbeat or self._out_bytes >= _GATHER_BYTES:
+    def _end_sure_replies(self, only_queued: bool) -> None:
+        """Set the replies so far apart: they need no commit, so a failed commit must spare them.
+
+        only_queued: they all come from inside a MULTI. They reveal no data, so need no heartbeat.
+        """
+        needs_heartbeat = self._committer.next_heartbeat and not only_queued
+        if needs_heartbeat or self._out_bytes >= _GATHER_BYTES:
             # Flush them now: they wait for a heartbeat, or are large enough for their own send.
             self.flush()
         else:

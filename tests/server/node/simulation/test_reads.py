@@ -53,6 +53,23 @@ def test_a_read_is_not_confirmed_by_the_heartbeat_of_the_read_before_it() -> Non
         )
 
 
+@pytest.mark.parametrize("reads_first", [False, True])
+def test_a_pipelined_transaction_needs_a_heartbeat_only_for_a_read_before_it(
+    reads_first: bool,
+) -> None:
+    with Shard(1, election_timeout_ms=1000) as shard:
+        shard.found(3)
+        assert shard.leader is not None and shard.leader.server is not None
+        election, replies = shard.leader.server.membership.election, []
+        client, before = Connection(shard.leader), election.last_heartbeat
+        assert shard.time.until(lambda: election.confirmed > before, 1000, step_ms=1)
+        before = election.last_heartbeat
+        commands = [("GET", "k")] * reads_first + [("MULTI",), ("SET", "k", "v"), ("EXEC",)]
+        client.send(*((words, replies.append) for words in commands))
+        assert shard.time.until(lambda: len(replies) == len(commands), 150, step_ms=1)
+        assert (replies[-1], election.last_heartbeat - before) == ([OK], reads_first)
+
+
 def test_a_pipeline_that_resumes_while_its_leader_withdraws_is_not_served() -> None:
     """Giving up a connection's held replies lets the rest of its pipeline run at once."""
     with Shard(1, election_timeout_ms=1000) as shard:
