@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from operator import attrgetter
 from typing import Any, Final
 
 from marram.cluster.fields import (
@@ -84,11 +85,22 @@ class _Layout:
         self.is_large = REST in fields.values()
         self.has_payload = fields.pop("payload", None) is not None
         self.fields = tuple(fields.items())
-        # HOT: a replica that catches up may get a message for each write. So the numeric fields
-        # before a payload are unpacked in one call, which halves the decoding time. Their order on
-        # the wire must be the order of the message class's fields.
-        codes = [{U32: "I", U64: "Q"}[field] for field in fields.values() if self.has_payload]
+        # HOT: the messages of every write and read have only numbers and flags before any payload.
+        # These are packed and unpacked in one call. Their order on the wire must be the order of
+        # the message class's fields.
+        codes = [field.code for field in fields.values()]
+        self.is_plain = bool(codes) and all(codes)
+        assert self.is_plain or not self.has_payload, "only numbers may precede a payload"
+        self.has_flags = FLAG.code in codes
         self.head = struct.Struct("<" + "".join(codes))
+        # With a single name, attrgetter() would return no tuple.
+        self._numbers = attrgetter(*fields) if self.is_plain and len(fields) > 1 else None
+
+    def write(self, message: object) -> bytes:
+        """Return the bytes of a message's fields, without its payload."""
+        if self._numbers is not None:
+            return self.head.pack(*self._numbers(message))
+        return b"".join([field.write(getattr(message, name)) for name, field in self.fields])
 
 
 # Never reuse a kind.
@@ -269,7 +281,7 @@ def encode(message: Any) -> list[bytes]:
     Raises InvalidArgument if the message exceeds the frame limit of 4 GiB.
     """
     layout = _BY_CLASS[message.__class__]
-    head = b"".join([field.write(getattr(message, name)) for name, field in layout.fields])
+    head = layout.write(message)
     payload = message.payload if layout.has_payload else b""
     size = _FIXED + len(head) + len(payload)
     if size > _U32_MAX:
@@ -303,10 +315,15 @@ def _message(
     head = bytes(data[at:payload_at])
     if crc32(head, crc32(data[start : start + _START.size])) != checksum:
         raise ValueError("the checksum does not match")
-    if layout.has_payload:
-        numbers, piece = layout.head.unpack(head), data[payload_at:stop]
-        if max(numbers) > messages.NUMBER_MAX:
+    if layout.is_plain and len(head) == layout.head.size:
+        numbers = layout.head.unpack(head)
+        if max(numbers) > NUMBER_MAX:
             raise ValueError(f"the number {max(numbers)} must be below 2**63")
+        if layout.has_flags and layout.head.pack(*numbers) != head:
+            raise ValueError("a flag must be 0 or 1")
+        if not layout.has_payload:
+            return layout.make(*numbers)
+        piece = data[payload_at:stop]
         return layout.make(*numbers, b"".join((piece, *rest)) if rest else bytes(piece))
     decoder = FieldDecoder(head)
     values = {name: field.read(decoder) for name, field in layout.fields}
@@ -355,13 +372,13 @@ class Decoder:
                 data = self._head + data[at:]
                 self._head = b""
                 at = 0
-            left = len(data) - at
-            if left >= 4 and not self._is_sane(data, at):
+            left, size = len(data) - at, int.from_bytes(data[at : at + 4], "little")
+            if left >= 4 and not self._is_sane(size, data, at):
                 break
             if left < _FRAME.size:
                 self._head = data[at:]
                 break
-            stop = at + 4 + int.from_bytes(data[at : at + 4], "little")
+            stop = at + 4 + size
             if stop > len(data):
                 self._missing = stop - at
                 self._keep(memoryview(data)[at:])
@@ -370,9 +387,8 @@ class Decoder:
             at = stop
         return found
 
-    def _is_sane(self, data: bytes, at: int) -> bool:
+    def _is_sane(self, size: int, data: bytes, at: int) -> bool:
         """Check a frame's declared size, as soon as it has arrived; set `error` if it is wrong."""
-        size = int.from_bytes(data[at : at + 4], "little")
         if size < _FIXED:
             self.error = f"a frame of {size} bytes is too short"
         elif size > self.max_frame_bytes:

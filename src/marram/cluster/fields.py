@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
 from itertools import pairwise
+from struct import calcsize
 from typing import Any, Final
 
 from marram.cluster.replication.messages import (
@@ -49,24 +50,30 @@ class FieldDecoder:
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """How one kind of field is written and read. size: in bytes; 0 if the size varies."""
+    """How one kind of field is written and read. size: in bytes; 0 if the size varies.
+
+    code: the format character for `struct`, if the field is a number or a flag; otherwise "".
+    """
 
     write: Callable[[Any], bytes]
     read: Callable[[FieldDecoder], Any]
     size: int = 0
+    code: str = ""
 
 
-def _number(size: int, *, signed: bool = False) -> Field:
+def _number(code: str) -> Field:
+    size, signed = calcsize("<" + code), code.islower()
+
     def read(decoder: FieldDecoder) -> int:
         number = int.from_bytes(decoder.take(size), "little", signed=signed)
         if number > NUMBER_MAX:
             raise ValueError(f"the number {number} must be below 2**63")
         return number
 
-    return Field(lambda number: number.to_bytes(size, "little", signed=signed), read, size)
+    return Field(lambda number: number.to_bytes(size, "little", signed=signed), read, size, code)
 
 
-U8, U16, U32, U64, I64 = _number(1), _number(2), _number(4), _number(8), _number(8, signed=True)
+U8, U16, U32, U64, I64 = map(_number, "BHIQq")
 
 
 def _fixed(size: int) -> Field:
@@ -103,7 +110,7 @@ def _read_flag(decoder: FieldDecoder) -> bool:
     return bool(number)
 
 
-FLAG: Final = Field(U8.write, _read_flag, 1)
+FLAG: Final = Field(U8.write, _read_flag, 1, "?")
 
 
 def _write_text(text: str) -> bytes:

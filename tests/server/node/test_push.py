@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from marram.cluster.replication.messages import Code
+from marram.server.replication.push import STREAK_GROUPS
 from tests.server.node.harness import World
 from tests.server.node.replicas import PUSH_MS, Net, Wire
 
@@ -110,6 +111,46 @@ def test_every_follower_shows_each_write_at_once_though_it_was_slow_before(net: 
         assert [each.store.committed for each in (leader, quick, slow)] == [position] * 3
 
 
+def write_closely(net: Net, leader: World) -> int:
+    """Write until the leader expects a next commit group. Returns the last position."""
+    return [write(net, leader) for _ in range(STREAK_GROUPS + 1)][-1]
+
+
+def test_among_close_writes_each_carries_the_commit_of_the_one_before(net: Net) -> None:
+    leader, *followers = shard(net)
+    write_closely(net, leader)
+    for _ in range(3):
+        position = write(net, leader)
+        assert leader.store.committed == position
+        assert [each.store.committed for each in followers] == [position - 1] * 2
+    net.advance(1)
+    assert [each.store.committed for each in followers] == [position] * 2
+    position = write(net, leader)
+    assert [each.store.committed for each in followers] == [position] * 2, "a pause ends that"
+
+
+def test_a_leader_that_stops_first_notifies_its_followers_of_the_last_commit(net: Net) -> None:
+    leader, *followers = shard(net)
+    position = write_closely(net, leader)
+    # A follower that lost its leader's heartbeats first would close the link for the log unread.
+    leader.node.member.membership.mesh.close_all = lambda why: None
+    leader.node.replication.stop(lambda: None)
+    net.run()
+    assert [each.store.committed for each in followers] == [position] * 2
+
+
+def test_a_leader_that_hands_over_first_notifies_its_followers_of_the_last_commit(net: Net) -> None:
+    leader, *followers = shard(net)
+    position = write_closely(net, leader)
+    membership = leader.node.member.membership
+    membership.election.transfer_leadership = lambda member: []  # TimeoutNow is lost
+    membership.hand_over()
+    net.run()
+    membership.leadership.transfer._advance()  # its next poll, before the notice is due
+    net.run()
+    assert [each.store.committed for each in followers] == [position] * 2
+
+
 @pytest.mark.parametrize("stalled", [0, 1])
 def test_a_follower_that_stalls_delays_no_commit(net: Net, stalled: int) -> None:
     leader, *followers = shard(net)
@@ -122,7 +163,7 @@ def test_with_min_acks_also_the_replicas_beyond_them_get_each_write_at_once(net:
     primary, *replicas = net.world("a", min_acks=1), net.world("b", of="a"), net.world("c", of="a")
     net.advance(500)
     leave_behind(net, primary, replicas[1])
-    position = write(net, primary)
+    position = write_closely(net, primary)
     assert [each.store.committed for each in replicas] == [position] * 2
 
 

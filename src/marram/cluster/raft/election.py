@@ -314,11 +314,10 @@ class Election:
         self._heartbeat_due_ns = now_ns + self._options.timeout_ns // 5
         self.last_heartbeat += 1
         self._sent.append((self.last_heartbeat, now_ns))
-        self._count_replies()
-        return [
-            SendMessage(member, LeaderHeartbeat(self.epoch, self.last_heartbeat))
-            for member in self._others
-        ]
+        if self._is_alone:
+            self._count_replies()
+        heartbeat = LeaderHeartbeat(self.epoch, self.last_heartbeat)
+        return [SendMessage(member, heartbeat) for member in self._others]
 
     @property
     def confirmed_ns(self) -> int:
@@ -484,7 +483,8 @@ class Election:
         if self.role is Role.LEADER and reply.epoch == self.epoch:
             self._has_lease = self._has_lease and reply.has_lease
             self._answered[sender] = max(reply.number, self._answered.get(sender, 0))
-            self._count_replies()
+            if reply.number > self.confirmed:
+                self._count_replies()
         return []
 
     def _count_replies(self) -> None:

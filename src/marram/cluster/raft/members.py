@@ -29,6 +29,7 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum
+from functools import cached_property
 from typing import Any, Final
 
 from marram.errors import InvalidArgument
@@ -53,7 +54,7 @@ class Kind(Enum):
 Change = tuple[Kind, bytes]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Members:
     """The node ids of a shard's members.
 
@@ -78,7 +79,7 @@ class Members:
         """All members that vote now."""
         return self.voters | self.old
 
-    @property
+    @cached_property
     def all_nodes(self) -> frozenset[bytes]:
         """Voters and learners."""
         return self.voters | self.old | self.learners

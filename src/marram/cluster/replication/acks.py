@@ -113,7 +113,9 @@ class AckRules:
         """Record the positions of a replica, given by node id. Returns the waits that this ends."""
         before = self._positions.get(replica, (0, 0))
         self._positions[replica] = (max(before[0], received), max(before[1], durable))
-        self._count()
+        # A replica that only repeats what a quorum has acknowledged cannot move the bound.
+        if received > self._reached:
+            self._count()
         met: list[Verdict] = []
         for asked, heap in self._asked.items():
             newest = self._reached_by(*asked)

@@ -144,6 +144,7 @@ class Membership(MemberState):
         self._was_leading = False
         self._has_withdrawn = False
         self._timer: Timer | None = None
+        self._timer_ns = 0
         # The last vote took this long to become durable.
         self._vote_took_ns = 0
         self._votes = Work(node.env, node.loop, "marram-vote")
@@ -232,6 +233,7 @@ class Membership(MemberState):
 
     def _begin_transfer(self, leadership: Leadership, to: bytes) -> Transfer:
         def ask(successor: bytes) -> None:
+            self.replication.pusher.send_notice()
             self._step(self.election.transfer_leadership(successor))
 
         def ended() -> None:
@@ -590,16 +592,21 @@ class Membership(MemberState):
             self.replication.hooks.committed()
 
     def _arm(self) -> None:
-        """Set the timer to the election's next deadline."""
+        """Have the timer ring no later than at the election's next deadline."""
         due_ns = self.election.deadline_ns
         if due_ns is None or self._has_withdrawn:
             return
-        left_ns = due_ns - self._now()
         if self._timer is not None:
+            # HOT: each heartbeat postpones the deadline. An early timer stays, and sets the next.
+            if self._timer_ns <= due_ns:
+                return
             self._timer.cancel()
-        self._timer = self.replication.node.loop.call_later(
-            max(left_ns / 1e9, 0.001), lambda: self.tick(self._now())
-        )
+        left_s, self._timer_ns = max((due_ns - self._now()) / 1e9, 0.001), due_ns
+        self._timer = self.replication.node.loop.call_later(left_s, self._ring)
+
+    def _ring(self) -> None:
+        self._timer = None
+        self.tick(self._now())
 
     # -- messages from other members ---------------------------------------------------------------
 
@@ -657,7 +664,7 @@ class Membership(MemberState):
     def take(self, peer: Peer, message: object) -> None:
         """Pass a message from an authenticated node to the part that handles it."""
         match message:
-            case RequestVote() | VoteReply() | LeaderHeartbeat() | HeartbeatReply() | TimeoutNow():
+            case HeartbeatReply() | LeaderHeartbeat() | RequestVote() | VoteReply() | TimeoutNow():
                 self._heard(peer, message)
             case Published():
                 self.broadcast.deliver(message)
@@ -704,25 +711,39 @@ class Membership(MemberState):
         """Pass a member's message to the election."""
         if self._has_withdrawn or self.mesh.is_foreign(peer) or self.duplicates.first:
             return
-        if isinstance(message, RequestVote | VoteReply) and self.duplicates.abstains:
+        if isinstance(message, (RequestVote, VoteReply)) and self.duplicates.abstains:
             return
         now_ns = self._now()
         if self.leadership is not None:
             self.leadership.heard_ns[peer.node_id] = now_ns
-        self._load_rows()
-        if isinstance(message, RequestVote) and self._has_removed(peer.node_id, message.tip):
-            peer.send(Removed())
-            return
-        is_pre_vote = isinstance(message, RequestVote) and message.is_pre_vote
-        if is_pre_vote and self.why_not_dialled(peer.node_id):
+        if not (is_routine := self._is_routine(peer, message)):
+            self._load_rows()
+        if isinstance(message, RequestVote):
+            if self._has_removed(peer.node_id, message.tip):
+                peer.send(Removed())
+                return
             # Don't support a candidate that this node cannot connect to, and so could not follow.
-            return
+            if message.is_pre_vote and self.why_not_dialled(peer.node_id):
+                return
         effects = self.election.receive(peer.node_id, message, self._tip, now_ns)
-        self._step(effects, (peer.node_id, message))
+        if effects or not is_routine:
+            self._step(effects, (peer.node_id, message))
+        else:
+            self._update_gate()
         if peer.node_id == self.leader:
             self.leader_heard_ns = now_ns
         if self.leadership is not None and self.leadership.is_heartbeat_wanted:
             self.ask()
+
+    def _is_routine(self, peer: Peer, message: ElectionMessage) -> bool:
+        """Whether a message is a heartbeat of the known leader, or a reply to this leader's own.
+
+        HOT: each round of reads has these, so the rows are not loaded for them. A leader loads each
+        membership row as it writes it, and a follower answers its leader whatever the members are.
+        """
+        if isinstance(message, HeartbeatReply):
+            return self.leads
+        return isinstance(message, LeaderHeartbeat) and peer.node_id == self.leader
 
     def left(self, peer: Peer, why: str) -> None:
         """A connection has ended."""

@@ -181,7 +181,8 @@ class Mesh:
 
     def is_foreign(self, peer: Peer) -> bool:
         """Whether the peer belongs to another shard. False if either node has no shard yet."""
-        return len({peer.shard_id, self._state.shard_id} - {NO_SHARD}) > 1
+        state = self._state
+        return peer.shard_id not in (state.roster.shard_id, NO_SHARD) and state.shard_id != NO_SHARD
 
     def reached(self) -> Collection[Peer]:
         """Return the oldest connection to each member. Heartbeats use the newest, in send()."""

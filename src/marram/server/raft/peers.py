@@ -268,26 +268,33 @@ class Peer:
         return b""
 
     def _take(self, message: object) -> None:
+        if not self.node_id:
+            self._shake_hands(message)
+        elif self._is_too_old():
+            self.close(_TOO_OLD, Mismatch.RELEASE)
+        elif not isinstance(message, Response):
+            self._events.take(self, message)
+        elif message.number == _ASK_RELEASE.number:
+            self._check_release(version_in(message.reply))
+        elif message.number == _QUESTION and self._on_answer is not None:
+            then, self._on_answer = self._on_answer, None
+            then(message.reply)
+        else:
+            self._events.take(self, message)
+
+    def _shake_hands(self, message: object) -> None:
+        """Handle a message from a node that is not authenticated yet."""
         match message:
             case Challenge() if self.address and not self._handshake.is_challenged:
                 self._challenged(message)
-            case Introduction() if not self.address and not self.node_id:
+            case Introduction() if not self.address:
                 self._introduced(message)
-            case Reception() if self._is_introduced and not self.node_id:
+            case Reception() if self._is_introduced:
                 self._received(message)
-            case Refusal() if self._is_introduced and not self.node_id:
+            case Refusal() if self._is_introduced:
                 self.close(f"{self.address} answered: {message.text}")
-            case _ if not self.node_id:
-                self.close(f"{type(message).__name__} out of place")
-            case _ if self._is_too_old():
-                self.close(_TOO_OLD, Mismatch.RELEASE)
-            case Response(number=_ASK_RELEASE.number):
-                self._check_release(version_in(message.reply))
-            case Response() if message.number == _QUESTION and self._on_answer is not None:
-                then, self._on_answer = self._on_answer, None
-                then(message.reply)
             case _:
-                self._events.take(self, message)
+                self.close(f"{type(message).__name__} out of place")
 
     def _challenged(self, challenge: Challenge) -> None:
         self.run_id, self._version = challenge.run_id, challenge.version

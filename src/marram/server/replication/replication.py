@@ -97,7 +97,9 @@ class Replication:
         self.is_there: bool = False
         """Whether any link or change feed must be notified of each commit (server/commit.py)."""
         self.levels: AckLevels = AckLevels(store, node.env, node.loop, self._committed_moved)
-        self.pusher: Pusher = Pusher(node, self.replica_connections, self.levels, self.note_log_end)
+        self.pusher: Pusher = Pusher(
+            node, self.replica_connections, self.levels, self.note_log_end, self.upstream_status
+        )
         self.room: ServerRoom = ServerRoom(node, self.replica_connections, self.levels)
         self.intake: Intake = Intake(node, self.room)
         self.waits: Waits = Waits(node, self)
@@ -169,6 +171,7 @@ class Replication:
     def stop(self, then: Callable[[], None]) -> None:
         """The server is stopping: close all links, and call then() once no job is running."""
         self.is_stopping = True
+        self.pusher.send_notice()
         self._source.close()
         self.levels.stop()
         self._restart_links("the server stops")
