@@ -253,6 +253,17 @@ def test_timeout_now_is_accepted_only_from_the_current_leader() -> None:
     )
 
 
+def test_a_leader_that_gives_way_stays_aside_though_its_successor_loses() -> None:
+    election = leader(lease_ns=SECOND // 2)
+    assert election.give_way(LATE, B) == [StepDown(), SendMessage(B, TimeoutNow(4))]
+    assert election.leased_until_ns == 0
+    due_ns = election.deadline_ns
+    election.receive(B, RequestVote(5, (3, 39), False, is_transfer=True), TIP, LATE)
+    assert (election.epoch, election.deadline_ns) == (5, due_ns)
+    election.receive(C, LeaderHeartbeat(6, 1), TIP, LATE)
+    assert election.deadline_ns == LATE + 3 * SECOND // 2 < due_ns
+
+
 def test_one_member_alone_waits_for_its_vote_however_slow_the_disk_is() -> None:
     election = member(members=b"a")
     effects = election.tick(TIP, 1)

@@ -40,7 +40,7 @@ BUGS = {
         "gives_way",
         "a leader that cannot commit goes on leading",
         "server/raft/membership.py",
-        "self._step(self.election.give_way(now_ns), why)",
+        "self._give_way(now_ns, why)",
         "pass",
     ),
     "names are not kept": Bug(

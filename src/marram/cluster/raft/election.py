@@ -136,7 +136,7 @@ class HeartbeatReply:
 
 @dataclass(frozen=True, slots=True)
 class TimeoutNow:
-    """The leader tells a member that has its whole log to campaign at once."""
+    """The leader tells a member to campaign at once, because it hands over or gives way."""
 
     epoch: int
 
@@ -245,6 +245,8 @@ class Election:
         # lease from before the restart may still be running.
         self._heard_ns = now_ns if options.lease_ns else now_ns - options.timeout_ns
         self._campaign_due_ns = 0
+        # After give_way(), the election timeout begins only then, unless a leader is heard.
+        self._aside_until_ns = 0
         # How often this member has campaigned, and whether it has voted, since it last knew a
         # leader.
         self._candidacies = 0
@@ -335,14 +337,15 @@ class Election:
         self._has_lease = False
         return [SendMessage(member, TimeoutNow(self.epoch))] if self.role is Role.LEADER else []
 
-    def give_way(self, now_ns: int) -> list[Effect]:
+    def give_way(self, now_ns: int, successor: bytes = NO_NODE) -> list[Effect]:
         """Step down, and delay the next campaign so that another member can win.
 
         Without the delay this member would be reelected, because it has the newest log.
+        successor: a voter that is asked to campaign at once. It may lose, if its log is too old.
         """
-        effects = self._become_follower(now_ns)
-        self._campaign_due_ns += _ASIDE_TIMEOUTS * self._options.timeout_ns
-        return effects
+        self._aside_until_ns = now_ns + _ASIDE_TIMEOUTS * self._options.timeout_ns
+        request = self.transfer_leadership(successor) if successor else []
+        return [*self._become_follower(now_ns), *request]
 
     def retire(self) -> None:
         """Become a follower without a leader, because this member no longer takes part."""
@@ -465,6 +468,7 @@ class Election:
         effects = self.observe_epoch(heartbeat.epoch, now_ns, (reply,))
         self.role = Role.FOLLOWER
         self._heard_ns, self._candidacies, self._has_voted = now_ns, 0, False
+        self._aside_until_ns = 0
         self._reset_election_timer(now_ns)
         previous, self.leader = self.leader, sender
         if self._durable_epoch < self.epoch:
@@ -517,7 +521,8 @@ class Election:
         """Wait one to two election timeouts for a leader; at random, to avoid split votes."""
         is_learner = self._may_campaign and not self._is_voter
         timeout_ns = self._options.timeout_ns * (_LEARNER_TIMEOUTS if is_learner else 1)
-        self._campaign_due_ns = now_ns + timeout_ns + int(timeout_ns * self._random())
+        from_ns = max(now_ns, self._aside_until_ns)
+        self._campaign_due_ns = from_ns + timeout_ns + int(timeout_ns * self._random())
 
     def _shorten_election_timer(self, now_ns: int) -> None:
         """There is no leader: if this campaign fails, begin the next one soon.

@@ -23,7 +23,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from marram.foundation.env.host_port import join_address
-from marram.foundation.env.tcp import set_options
+from marram.foundation.env.tcp import delivery, set_options
 from marram.server.commit import Committer
 from marram.server.replication.hooks import Mismatch, PeerEnd, ReplyGate, UpstreamEnd
 from marram.server.sockets.names import Names
@@ -86,6 +86,11 @@ class Link(Receiver):
     def unsent_bytes(self) -> int:
         """How many written bytes are still buffered here."""
         return self._transport.get_write_buffer_size()
+
+    def unanswered_s(self) -> float:
+        """For how long the other host has ignored our retransmissions; 0 if that is not known."""
+        sock = self._transport.get_extra_info("socket")
+        return 0 if sock is None else delivery(sock).unanswered_s
 
     def pause(self) -> None:
         """Stop reading."""

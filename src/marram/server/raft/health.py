@@ -19,9 +19,12 @@ or is about to, does not offer to lead.
 
 Rule stalled-leader-gives-way: heartbeats need neither the disk nor the links for the log, so they
 do not show that a leader can commit. It steps down when batches wait, and for four election
-timeouts its own disk has synced no batch, or no majority has received any byte of its log. It
-cannot hand over then, because no member can get the rest of that log. It stays if no majority could
-do better without it: so disks that are all slow cause no election.
+timeouts its own disk has synced no batch, or no majority has received any byte of its log. One and
+a half timeouts are enough if the kernel reports that the voters' hosts don't answer on the links
+for the log: a host answers even while its node is busy, or waits for its disk. The leader cannot
+hand over, because no member can get the rest of that log, but it asks a follower to campaign at
+once. It stays if no majority could do better without it: so disks that are all slow cause no
+election.
 
 Not here: the transfer of leadership (transfer.py); how a store refuses writes (store/), also for
 its followers' sake (replication/room.py).
@@ -50,6 +53,9 @@ _BEHIND_NS: Final = 3 * 10**9
 # Reports older than this are ignored, because their sender may be frozen.
 _FRESH_NS: Final = 3 * 10**9
 _STALL_TIMEOUTS: Final = 4
+# This limit gives TCP more attempts than rule check-quorum does, so it is the more patient one on a
+# lossy link. It is short enough for the last reports to be fresh, which may be cut off too.
+_UNANSWERED_TIMEOUTS: Final = 1.5
 # A leader with less spare disk space than this tries to hand over.
 _SHORT_BYTES: Final = 8 << 20
 # A member offers to lead only if its certificate lasts this long. Certificates that were issued
@@ -78,6 +84,7 @@ class HealthReports:
         self._now = state.replication.node.env.monotonic_ns
         self._is_behind = False  # as of the last tick
         self._behind_from_ns = self._now()
+        self._members = state.roster.members  # as of the last tick
 
     def heard(self, member: bytes, report: Health) -> None:
         """Record a member's report."""
@@ -113,12 +120,13 @@ class HealthReports:
         """Send a health report if the check for problems has just run (`has_checked`).
 
         A node that is behind reports at every tick, so that a newly connected member finds out at
-        once.
+        once. Every node reports when the members have changed.
         """
         if self._state.has_caught_up:
             self._behind_from_ns = now_ns + _BEHIND_NS
         was_behind, self._is_behind = self._is_behind, now_ns >= self._behind_from_ns
-        if has_checked or was_behind or self._is_behind:
+        before, self._members = self._members, self._state.roster.members
+        if has_checked or was_behind or self._is_behind or self._members != before:
             self.report()
 
     def report(self) -> None:
@@ -156,16 +164,25 @@ class HealthReports:
         heard_ns = reached(heard, *state.roster.members.sets)
         leadership.progress_ns = max(leadership.progress_ns, heard_ns)
         # At least four seconds, because a follower may send only one message a second.
-        limit_ms = _STALL_TIMEOUTS * max(1000, node.settings.replication.election_timeout_ms)
+        timeout_ms = max(1000, node.settings.replication.election_timeout_ms)
+        limit_ms, short_ms = _STALL_TIMEOUTS * timeout_ms, int(_UNANSWERED_TIMEOUTS * timeout_ms)
         limit_ns = limit_ms * 10**6 + (0 if state.leads else state.election.slack_ns)
-        is_disk_stalled = self._problems.syncs.waited_ns > limit_ns
-        if (
-            not (is_disk_stalled or now_ns - leadership.progress_ns > limit_ns)
-            or not self._can_others_write()
-        ):
+        stalled_ns = now_ns - leadership.progress_ns
+        if self._problems.syncs.waited_ns > limit_ns:
+            why = f"its disk has finished no sync for {limit_ms} ms"
+        elif stalled_ns > limit_ns:
+            why = f"no majority has got its log for {limit_ms} ms"
+        elif stalled_ns > short_ms * 10**6 and self._is_unanswered(short_ms / 1000):
+            why = f"no majority has got its log, or its answers were lost, for {short_ms} ms"
+        else:
             return ""
-        what = "its disk has finished no sync" if is_disk_stalled else "no majority has got its log"
-        return f"{what} for {limit_ms} ms"
+        return why if self._can_others_write() else ""
+
+    def _is_unanswered(self, limit_s: float) -> bool:
+        """Whether so many hosts have ignored their links for that long that no majority is left."""
+        members, links = self._state.roster.members, self._state.replication.replica_connections
+        silent = {link.feed.node_id for link in links if link.unanswered_s() > limit_s}
+        return reached(dict.fromkeys(members.voting - silent, 1), *members.sets) == 0
 
     def _reported(self, member: bytes) -> str:
         return self._reports[member][1].trouble if member in self._reports else ""

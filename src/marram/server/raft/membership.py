@@ -339,7 +339,7 @@ class Membership(MemberState):
         self.mesh.dial(now_ns, self.addresses.to_try)
         self._step(self.election.tick(self._tip, now_ns))
         if self.leadership and (why := self.health.why_give_way(self.leadership, now_ns)):
-            self._step(self.election.give_way(now_ns), why)
+            self._give_way(now_ns, why)
         self.shard.tick(now_ns)
         self.broadcast.tick()
         if not self._ballot.has_joined and self._is_committed_member():
@@ -352,6 +352,12 @@ class Membership(MemberState):
         elif self.is_seeking and not self.why_held():
             # No leader was elected in time, so the held commands get CLUSTERDOWN.
             self._redirect_clients()
+
+    def _give_way(self, now_ns: int, why: str) -> None:
+        """Step down, and spare the followers their timeout (rule stalled-leader-gives-way)."""
+        best = self._successor()
+        successor = best.node_id if best and self.health.has_room(best.node_id) else b""
+        self._step(self.election.give_way(now_ns, successor), why)
 
     def _wait_for_own_id(self, now_ns: int) -> None:
         """Step down and redial, while this node id is duplicated (rule one-id-one-process)."""

@@ -48,6 +48,10 @@ class LinkTransport(Protocol):
         """How many written bytes are still buffered here."""
         ...
 
+    def unanswered_s(self) -> float:
+        """For how long the other host has ignored our retransmissions; 0 if that is not known."""
+        ...
+
     def pause(self) -> None:
         """Stop reading from the other end."""
         ...

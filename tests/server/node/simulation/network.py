@@ -6,6 +6,7 @@ the election are ever lost on a connection that lives, which their contract allo
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable
 from random import Random
@@ -80,6 +81,9 @@ class Wire:
 
     def unsent_bytes(self) -> int:
         return 0
+
+    def unanswered_s(self) -> float:
+        return math.inf if self.is_cut or self.peer.is_cut else 0
 
     get_write_buffer_size = unsent_bytes
     abort = close

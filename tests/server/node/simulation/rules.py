@@ -321,7 +321,8 @@ class Rules:
                 f"up-to-date-log: {server} has acknowledged {seen.acked}, and votes for {theirs}"
             )
             self._check_vote(server, other, message.epoch)
-        elif isinstance(message, TimeoutNow) and server.membership.leadership.transfer:
+        elif isinstance(message, TimeoutNow) and server.membership.leadership:
+            # A leader that gives way has stepped down before it asks for the election.
             self._check_quiet(server)
 
     def _check_quiet(self, server: Server) -> None:
