@@ -532,6 +532,21 @@ def test_a_set_takes_part_in_operations_of_sets(blocking):
     assert found == {b"a"}
 
 
+def test_a_set_is_not_copied_to_compare_it_with_a_smaller_set(blocking, monkeypatch):
+    members = {b"%d" % number for number in range(300)}
+    found = blocking.set(b"set")
+    found.update(members)
+
+    def answers(own, other):
+        return own & other, other & own, other - own, other <= own, own.isdisjoint(other)
+
+    for other in set(), {"1", b"2"}, {memoryview(b"1")}, members | {b"x"}:
+        assert answers(found, other) == answers(members, other)
+    monkeypatch.delattr("marram.api.handles.element_calls.set_copy")
+    for other in {b"1"}, {b"x"}, {b"1", b"x"}, members - {b"1"}:
+        assert answers(found, other) == answers(members, other)
+
+
 def test_a_reversed_loop_over_a_list_skips_nothing_while_elements_are_added(blocking):
     found, values = blocking.list(b"reversed"), [b"%d" % number for number in range(1001)]
     found.extend(values)

@@ -29,7 +29,7 @@ from collections.abc import (
     ValuesView,
 )
 from collections.abc import Set as AbstractSet
-from typing import Any, Self, TypeVar, overload
+from typing import Any, Final, Self, TypeVar, overload
 
 from marram.api.handles import element_calls as calls
 from marram.api.handles.element_methods import (
@@ -41,6 +41,11 @@ from marram.api.handles.element_methods import (
 from marram.errors import NotFound, ServerError, Unsupported
 
 T = TypeVar("T")
+
+# A set's operator looks up this many members instead of copying the set, whatever its size.
+_FEW_MEMBERS: Final = 100
+# It looks up at most this many, so that the request stays small.
+_ASKED_MEMBERS_MAX: Final = 10_000
 
 
 class Hash(HashMethods, MutableMapping[bytes, bytes]):  # type: ignore[misc]  # update() has no kwargs
@@ -134,14 +139,15 @@ class List(ListMethods, Sequence[bytes]):  # type: ignore[misc]  # index() takes
 
 
 class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() returns a bool
-    """An unordered set. Operators such as & and | work on a copy, and return a Python set."""
+    """An unordered set. Operators such as & and | read it atomically, and return a Python set."""
 
     __slots__ = ()
     __copy__ = SetMethods.copy
 
     def isdisjoint(self, other: Iterable[Any]) -> bool:
         """Return whether no member is in `other`."""
-        return self.copy().isdisjoint(other)
+        given = set(other)
+        return self._part_for(given).isdisjoint(given)
 
     def __contains__(self, member: object) -> bool:
         return self._run(calls.set_contains(self.key, member))
@@ -179,13 +185,13 @@ class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() returns
             left, present = found ^ present, found - present
         return self
 
-    # Operators copy both sets, instead of making one call for each member.
+    # Operators read the set at once, instead of making one call for each member.
 
     def __and__(self, other: Any) -> Any:
-        return self._operated(operator.and_, other)
+        return self._operated(operator.and_, other, needs_all=False)
 
     def __rand__(self, other: Any) -> Any:
-        return self._operated(operator.and_, other)
+        return self._operated(operator.and_, other, needs_all=False)
 
     def __or__(self, other: Any) -> Any:
         return self._operated(operator.or_, other)
@@ -203,7 +209,7 @@ class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() returns
         return self._operated(operator.sub, other)
 
     def __rsub__(self, other: Any) -> Any:
-        return self._operated(lambda own, given: given - own, other)
+        return self._operated(lambda own, given: given - own, other, needs_all=False)
 
     def __le__(self, other: Any) -> Any:
         return self._operated(operator.le, other)
@@ -212,7 +218,7 @@ class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() returns
         return self._operated(operator.lt, other)
 
     def __ge__(self, other: Any) -> Any:
-        return self._operated(operator.ge, other)
+        return self._operated(operator.ge, other, needs_all=False)
 
     def __gt__(self, other: Any) -> Any:
         return self._operated(operator.gt, other)
@@ -222,10 +228,22 @@ class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() returns
 
     __hash__ = None  # type: ignore[assignment]
 
-    def _operated(self, operate: Callable[[Any, Any], Any], other: object) -> Any:
+    def _operated(
+        self, operate: Callable[[Any, Any], Any], other: object, *, needs_all: bool = True
+    ) -> Any:
+        """needs_all: whether the result depends on members that `other` lacks."""
         if not isinstance(other, AbstractSet):
             return NotImplemented
-        return operate(self.copy(), other.copy() if isinstance(other, Set) else set(other))
+        given = other.copy() if isinstance(other, Set) else set(other)
+        return operate(self.copy() if needs_all else self._part_for(given), given)
+
+    def _part_for(self, given: set[Any]) -> set[bytes]:
+        """Return the members that are in `given`; or all members, if copying them is cheaper."""
+        is_small = len(given) <= _FEW_MEMBERS or len(given) <= min(len(self), _ASKED_MEMBERS_MAX)
+        # Only Python can tell whether an object of another type equals a member.
+        if is_small and set(map(type, given)) == {bytes}:
+            return self._run(calls.set_among(self.key, given))
+        return self.copy()
 
 
 class SortedSet(SortedSetMethods, MutableMapping[bytes, float]):  # type: ignore[misc]  # as Hash
