@@ -27,6 +27,8 @@ from marram.cli.shell.parse import quote
 from marram.errors import Error
 
 EXIT_MISSING = 1
+# A dump's line for an empty string ends like this.
+_EMPTY_VALUE = b', "value": ""}\n'
 
 
 @click.command()
@@ -46,7 +48,9 @@ def get(location: Location, coding: Coding, as_json: bool, key: str) -> int:
         click.echo("key not found", err=True)
         return EXIT_MISSING
     if as_json:
-        print_json(_record(wanted, value))
+        from marram.storage.interchange.dump import dump_line
+
+        write_bytes(dump_line((0, wanted, value, 0, 0)))
     elif coding.name != "text":
         write_bytes(coding.write(value) + b"\n")
     elif sys.stdout.isatty():
@@ -140,6 +144,7 @@ def scan(
     Other commands take a key in that form: `marram get '"a\\xff"'`. --json prints one JSON object
     per line. Collections are left out, with a note on stderr.
     """
+    from marram.storage.interchange.dump import dump_line
 
     def shown(data: bytes) -> str:
         return quote(data) if coding.name == "text" else coding.write(data).decode("ascii")
@@ -152,11 +157,11 @@ def scan(
             # At the limit, narrow the range, so that the note below ignores later keys.
             if count == limit:
                 low, high = (key, high) if reverse else (low, key)
-            if as_json:
-                record = _record(key, value)
-                print_json(
-                    {k: v for k, v in record.items() if k.startswith("key") or not keys_only}
-                )
+            if as_json and keys_only:
+                record = dump_line((0, key, b"", 0, 0))
+                sys.stdout.buffer.write(record.removesuffix(_EMPTY_VALUE) + b"}\n")
+            elif as_json:
+                sys.stdout.buffer.write(dump_line((0, key, value, 0, 0)))
             else:
                 # Don't use click.echo(), which flushes every line.
                 line = shown(key) if keys_only else f"{shown(key)}\t{shown(value)}"
@@ -172,13 +177,3 @@ def scan(
                     "`marram dump` prints them too",
                     err=True,
                 )
-
-
-def _record(key: bytes, value: bytes) -> dict[str, str]:
-    """Key and value as a JSON record: text, or base64 if the bytes are not UTF-8."""
-    import json
-
-    from marram.storage.interchange.dump import dump_line
-
-    record: dict[str, str] = json.loads(dump_line((0, key, value, 0, 0)))
-    return record
