@@ -15,13 +15,13 @@ from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
 from dataclasses import MISSING
-from datetime import datetime
+from datetime import date, datetime, time, timedelta
 from enum import Enum
 from numbers import Number
 from typing import Any, Final, NamedTuple
 
 from marram.api.codecs.declared import other_attributes, stored_fields, unread_fields
-from marram.foundation.env.alarms import ignoring
+from marram.foundation.env.alarms import ignoring, is_alarm
 
 SEQUENCES: Final = (list, tuple, deque, set, frozenset)
 CONTAINERS: Final = (Mapping, *SEQUENCES)
@@ -29,6 +29,8 @@ KEY: Final = object()
 """The Part.place of a part that is a key of a mapping."""
 
 SCALARS: Final = frozenset((bool, bytes, float, int, str, type(None)))
+# Values of these classes have no parts, so they are unchanged if they are equal and of one class.
+_TIMES: Final = frozenset((date, datetime, time, timedelta))
 
 
 class Part(NamedTuple):
@@ -57,7 +59,7 @@ class Part(NamedTuple):
 def differences(part: Part) -> Iterator[Part]:
     """Yield the parts whose value, class or size has changed in the round trip."""
     given, found, kind = part.given, part.found, type(part.given)
-    if kind in SEQUENCES and SCALARS.issuperset(map(type, given)) and are_equal(given, found):
+    if _is_flat_and_equal(given, found):
         return
     fields = fields_of(given)
     if (pairs := _pairs(given, fields, found)) is None:
@@ -67,12 +69,23 @@ def differences(part: Part) -> Iterator[Part]:
     if kind is not type(found) and ((fields and fields_of(found)) or not are_equal(given, found)):
         yield part
     for place, item, other in pairs:
-        if not (type(item) in SCALARS and type(item) is type(other) and item == other):
+        # HOT: most fields are decided here, without a Part or a generator.
+        if type(item) in SCALARS and type(item) is type(other) and item == other:
+            continue
+        if not _is_flat_and_equal(item, other):
             yield from differences(Part(item, other, place, part))
     if fields is not None:
         yield from unread_differences(part)
     if kind is type(found) and isinstance(given, CONTAINERS) and len(given) != len(found):
         yield part
+
+
+def _is_flat_and_equal(given: Any, found: Any) -> bool:
+    """Return whether a time, or a sequence of scalars, is unchanged; False for other values."""
+    kind = type(given)
+    if kind in _TIMES:
+        return kind is type(found) and are_equal(given, found)
+    return kind in SEQUENCES and SCALARS.issuperset(map(type, given)) and are_equal(given, found)
 
 
 def unread_differences(part: Part) -> Iterator[Part]:
@@ -180,9 +193,13 @@ def _by_stored_name(value: Any, fields: dict[str, Any]) -> dict[str, Any]:
 def are_equal(one: object, other: object) -> bool:
     """Return one == other; False if that raises."""
     # == on arrays and tensors has no truth value, and each library raises its own exception.
-    with ignoring(Exception):
+    # HOT: ignoring() would take ten times as long as most comparisons.
+    try:
         return bool(one == other)
-    return False
+    except Exception as error:
+        if is_alarm(error):
+            raise
+        return False
 
 
 def _content(value: Any) -> object:
