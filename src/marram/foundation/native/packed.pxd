@@ -31,8 +31,8 @@ cdef class Packed:
     cpdef begin_loading(self, Py_ssize_t count)
     cdef int append_rows(
         self, const unsigned char* keys, const u32* key_ends, const unsigned char* values,
-        const u32* value_ends, const u64* deadlines, bint have_deadlines, Py_ssize_t start,
-        Py_ssize_t stop,
+        const u32* value_ends, const u64* deadlines, bint have_deadlines,
+        const unsigned char* types, bint have_types, Py_ssize_t start, Py_ssize_t stop,
     ) except -1
     cpdef list keys(self, bytes start, bytes stop, Py_ssize_t limit, bint reverse, bint gone=*)
     cpdef list rows(self, bytes start, bytes stop, Py_ssize_t limit, bint reverse)

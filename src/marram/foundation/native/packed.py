@@ -251,23 +251,28 @@ class Packed:
         value_ends: Sequence[int],
         deadlines: Sequence[int],
         have_deadlines: bool,
+        types: Sequence[int],
+        have_types: bool,
         start: int,
         stop: int,
     ) -> None:
-        """Like append_many(), for the rows [start, stop) of a block's columns; start < stop.
+        """put() the rows [start, stop) of a block's columns; start < stop.
 
         keys, values: those of all rows, concatenated. key_ends, value_ends: where each one ends.
-        deadlines: those of all rows, if have_deadlines.
+        deadlines, types: those of all rows, if have_deadlines and have_types.
         Compiled, the arguments are pointers and no object is created for a row.
+        Raises ValueError unless the keys ascend, and follow all existing keys.
         """
-        columns: list[list[Any]] = []
+        columns: list[list[bytes]] = []
         for data, ends in ((keys, key_ends), (values, value_ends)):
             bounds = (ends[start - 1] if start else 0, *ends[start:stop])
             columns.append([data[begin:end] for begin, end in pairwise(bounds)])
-        for at in range(start, stop) if have_deadlines else ():
-            if deadlines[at]:
-                columns[1][at - start] = self._kind(columns[1][at - start], deadlines[at], 0)
-        self.append_many(*columns)
+        for row, key, value in zip(range(start, stop), *columns, strict=True):
+            if self._order.lasts and key <= self._order.lasts[-1]:
+                raise ValueError("keys do not ascend")
+            deadline_ms = deadlines[row] if have_deadlines else 0
+            type_ = types[row] if have_types else 0
+            self.put(key, self._kind(value, deadline_ms, type_) if deadline_ms or type_ else value)
 
     # -- ranges ----------------------------------------------------------------------------------
 
@@ -289,13 +294,20 @@ class Packed:
         """Like keys(), but as (key, value) pairs."""
         return [(key, self._stored[key]) for key in self.keys(start, stop, limit, reverse)]
 
-    def count_between(self, start: bytes, stop: bytes, now_ms: int) -> int:
-        """The number of keys in [start, stop) that have not expired."""
-        values = map(self._stored.get, self._order.between(start, stop, False))
-        return sum(
-            type(stored) is bytes or not (stored is None or 0 < self._parts(stored)[1] <= now_ms)
-            for stored in values
-        )
+    def count_between(
+        self, start: bytes, stop: bytes | None, now_ms: int, type_: int = -1, most: int = -1
+    ) -> int:
+        """The number of keys in [start, stop) that have not expired.
+
+        type_: count only the keys of this type; -1 for all.
+        most: return -1 if the range has more keys than this, of any kind; -1 for no limit.
+        """
+        keys = [*islice(self._order.between(start, stop, False), None if most < 0 else most + 1)]
+        if 0 <= most < len(keys):
+            return -1
+        values = (each for each in map(self._stored.get, keys) if each is not None)
+        parts = (each if type(each) is self._kind else (each, 0, 0) for each in values)
+        return sum(type_ in (-1, kind) and not 0 < due_ms <= now_ms for _, due_ms, kind in parts)
 
     def columns(
         self, start: bytes, limit: int, position: int, gone: bool = False

@@ -425,12 +425,13 @@ cdef class Packed:
 
     cdef int append_rows(
         self, const unsigned char* keys, const u32* key_ends, const unsigned char* values,
-        const u32* value_ends, const u64* deadlines, bint have_deadlines, Py_ssize_t start,
-        Py_ssize_t stop,
+        const u32* value_ends, const u64* deadlines, bint have_deadlines,
+        const unsigned char* types, bint have_types, Py_ssize_t start, Py_ssize_t stop,
     ) except -1:
         cdef Map* map = <Map*>self._map
         cdef Py_ssize_t row, size, value_size, count
         cdef int64_t deadline_ms = 0
+        cdef int type_ = 0
         cdef const char* key = <const char*>keys + (key_ends[start - 1] if start else 0)
         cdef const char* value = <const char*>values + (value_ends[start - 1] if start else 0)
         cdef Node* leaf = outermost(&map.tree, True)
@@ -444,8 +445,12 @@ cdef class Packed:
                 deadline_ms = deadlines[row]
                 if deadline_ms < 0:
                     raise ValueError("a deadline is out of range")
+            if have_types:
+                type_ = types[row]
+                if type_ >= TYPES:
+                    raise ValueError(f"unknown value type {type_}")
             if value_size < _INLINE:
-                last = made(&map.slabs, key, size, value, value_size, deadline_ms, 0, 0)
+                last = made(&map.slabs, key, size, value, value_size, deadline_ms, 0, type_)
                 count = leaf.count
                 insert(&map.tree, map.tree.depth, count, last)
                 enter_soon(&map.table, hash_of(&map.table, key, size), last)
@@ -454,7 +459,7 @@ cdef class Packed:
                 self._count(last, 1)
             else:
                 count = -1
-                self.put(key[:size], value[:value_size], deadline_ms)
+                self.put(key[:size], triple(self._kind, value[:value_size], deadline_ms, type_))
             if leaf.count != count + 1:  # it was split, or may be
                 leaf = outermost(&map.tree, True)
                 last = <Item*>leaf.items[leaf.count - 1]
@@ -471,9 +476,11 @@ cdef class Packed:
         self._walk(start, stop, limit, reverse, gone, _LAST, found, None)
         return found
 
-    def count_between(self, bytes start, bytes stop, int64_t now_ms):
+    def count_between(
+        self, bytes start, bytes stop, int64_t now_ms, int type_=-1, Py_ssize_t most=-1
+    ):
         cdef Map* map = <Map*>self._map
-        cdef Py_ssize_t at, end, found = 0
+        cdef Py_ssize_t at, end, found = 0, examined = 0
         cdef bint is_there
         cdef Item* item
         cdef Node* leaf = descend(&map.tree, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start))
@@ -481,11 +488,15 @@ cdef class Packed:
         while leaf != NULL:
             fetch_ahead(leaf, at, 1)
             end = count_less(leaf, stop)
+            examined += max(0, end - at)
+            if 0 <= most < examined:
+                return -1
             while at < end:
                 if at + AHEAD < leaf.count:
                     fetch(leaf.items[at + AHEAD])
                 item = <Item*>leaf.items[at]
-                found += not (item.flags & IS_GONE or 0 < deadline_of(item) <= now_ms)
+                if type_ < 0 or item.type == type_:
+                    found += not (item.flags & IS_GONE or 0 < deadline_of(item) <= now_ms)
                 at += 1
             leaf, at = leaf.after if end == leaf.count else NULL, 0
         return found

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+import marram
 from marram.errors import Corruption, InvalidArgument
 from marram.foundation.coding.batch import Batch, delete, delete_of, edit_of, expire, put, put_of
 from marram.foundation.coding.collections import ADD, HASH
@@ -58,6 +59,24 @@ def test_rows_of_all_kinds_in_several_keyspaces_come_back() -> None:
             value, deadline_ms = (held, 0) if isinstance(held, bytes) else held[:2]
             found.append((keyspace, key, value, deadline_ms, 0))
     assert found == rows
+
+
+def test_collections_come_back_among_strings_with_the_deadlines_of_their_fields() -> None:
+    env = MemoryEnv()
+    with marram.open("/db", env=env) as db:
+        for size in 1, 5000:
+            db.put(b"%d string" % size, bytes(size), ttl=100)
+            db.set(b"%d set" % size).add(bytes(size))
+            db.hash(b"%d hash" % size).put(b"field", bytes(size))
+            db.hash(b"%d hash" % size).expire(b"field", 1)
+        db.checkpoint()
+    with marram.open("/db", env=env) as db:
+        for size in 1, 5000:
+            assert (db.get(b"%d string" % size), db.ttl(b"%d string" % size)) == (bytes(size), 100)
+            assert db.set(b"%d set" % size) == {bytes(size)}
+            assert db.hash(b"%d hash" % size).copy() == {b"field": bytes(size)}
+        env.advance(2000)
+        assert db.count() == 4
 
 
 def test_an_unknown_keyspace_is_corruption() -> None:

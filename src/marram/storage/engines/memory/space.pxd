@@ -51,6 +51,7 @@ cdef class Space(Keyspace):
 
     cdef _save_version(self, bytes key, int64_t sequence, int64_t pinned)
 
+    @cython.locals(row=Py_ssize_t, first_ms=int64_t)
     cpdef load(self, DataBlock block, Py_ssize_t start, Py_ssize_t stop)
 
     @cython.locals(first_ms=int64_t)

@@ -21,11 +21,10 @@ from __future__ import annotations
 
 from bisect import insort
 from collections.abc import Callable, Iterator, Sequence
-from itertools import repeat
 from typing import Any
 
 from marram.foundation.coding.batch import FramedPuts, Puts
-from marram.foundation.coding.collections import first_due_of
+from marram.foundation.coding.collections import HASH, first_due_of
 from marram.foundation.coding.entry import (
     LARGE_COLLECTION_BYTES,
     TYPE_STRING,
@@ -287,26 +286,24 @@ class Space(Keyspace):
 
         Raises ValueError if their keys do not ascend, or are not above all keys in the map.
         """
-        if not block.has_types:
-            self.map.append_rows(
-                block.keys,
-                block.key_ends,
-                block.values,
-                block.value_ends,
-                block.deadlines,
-                block.has_deadlines,
-                start,
-                stop,
-            )
-            return
-        keys, values, deadlines, types = block.columns(start, stop)
-        # A missing column stands for zeros in all rows.
-        entries = list(map(stored, values, deadlines or repeat(0), types or repeat(0)))
-        self.map.append_many(keys, entries)
-        for key, value, type_ in zip(keys, values, types or (), strict=False):
-            first_ms = first_due_of(value, type_)
-            if first_ms:
-                self._track_fields(key, first_ms)
+        self.map.append_rows(
+            block.keys,
+            block.key_ends,
+            block.values,
+            block.value_ends,
+            block.deadlines,
+            block.has_deadlines,
+            block._types,
+            block.has_types,
+            start,
+            stop,
+        )
+        if block.has_types:
+            for row in range(start, stop):
+                type_ = block._types[row]
+                first_ms = first_due_of(block.value(row), type_) if type_ == HASH else 0
+                if first_ms:
+                    self._track_fields(block.key(row), first_ms)
 
     def put(self, key: bytes, entry: Stored, sequence: int, pinned: int) -> None:
         """Store a value.

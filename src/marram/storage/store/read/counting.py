@@ -1,9 +1,10 @@
 """Counting and listing keys without keeping other readers and writers waiting.
 
 The engine usually knows how many keys a keyspace has. If not, count() runs the engine's counting
-passes, after which the engine can answer later requests at once. A range, or a keyspace that
-changes too fast for those passes, is counted by scanning a snapshot. So is a keyspace with many
-expired fields, or on the lsm engine with any expired key.
+passes, after which the engine can answer later requests at once. The memory engine counts a range
+in its map, unless the range is long. Any other range, or a keyspace that changes too fast for those
+passes, is counted by scanning a snapshot. So is a keyspace with many expired fields, or on the lsm
+engine with any expired key.
 
 Not here: how the lsm engine keeps its count (engines/lsm/counts.py, recount.py).
 Threading: count() and list_keys() from any thread, without the store's lock. The others say
@@ -23,6 +24,7 @@ from marram.foundation.coding.live import TYPE_NUMBERS, is_gone
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Pin, Range, Rows
+from marram.storage.engines.memory.engine import MemoryEngine
 
 if TYPE_CHECKING:
     from marram.storage.store.store import Store
@@ -31,6 +33,8 @@ if TYPE_CHECKING:
 _PASSES: Final = 6
 # count_at_once() examines fewer expired fields of hashes than this, because it holds the lock.
 _DUE_FIELDS_MAX: Final = knob("store.counting.due_fields_max", 1000)
+# It counts a range of at most this many keys in the map, which takes a few milliseconds.
+_RANGE_KEYS_MAX: Final = knob("store.counting.range_keys_max", 1 << 18)
 
 
 class Counted(NamedTuple):
@@ -112,6 +116,8 @@ def count_at_once(store: Store, counted: Counted) -> int | None:
     """
     now_ms = 0 if counted.with_expired else store.now_ms()
     engine, keyspace = store.engine, counted.keyspace
+    if store.served is None and not counted.is_all and isinstance(engine, MemoryEngine):
+        return _count_in_map(engine, counted, now_ms)
     if not (counted.is_all and store.served is None and engine.counts_at_once(keyspace, now_ms)):
         return None
     space = engine.spaces[keyspace]
@@ -122,6 +128,19 @@ def count_at_once(store: Store, counted: Counted) -> int | None:
         return None
     emptied = sum(due.gone > 0 and not due.fields for due in hashes)
     return len(space) - (space.expired_count(now_ms) if space.volatile else 0) - emptied
+
+
+def _count_in_map(engine: MemoryEngine, counted: Counted, now_ms: int) -> int | None:
+    """Count a range without making an object for each key; None if that needs a scan."""
+    space = engine.spaces[counted.keyspace]
+    # The map does not know whether all fields of a hash have expired.
+    if not engine.is_loaded or (counted.type in (None, HASH) and space.due_fields(now_ms, 1)):
+        return None
+    type_ = -1 if counted.type is None else counted.type
+    found: int = space.map.count_between(
+        counted.start, counted.stop, now_ms, type_, _RANGE_KEYS_MAX
+    )
+    return None if found < 0 else found
 
 
 def count(store: Store, counted: Counted) -> tuple[int, int]:
