@@ -22,6 +22,7 @@
     reserve        holds disk space for the steps that free space (store/disk/reserve.py)
     clock          how far the store's clock is ahead of the wall clock, ms; 0 if missing (clock.py)
     compression    how new checkpoints and tables are compressed (storage/store/compression.py)
+    flushed        the old logs that close() has flushed (store/checkpoint/flushed_logs.py)
     backup.end     in a backup: where the original's history ends (storage/store/backup_end.py)
     backup.places  the folders that the store is backed up to (storage/store/backup_places.py)
     diverged-E-F-T.log  batches F to T of epoch E that the primary lacks (store/replica/diverged.py)
@@ -66,6 +67,8 @@ CLOCK = "clock"
 NEW_CLOCK = "newClock"
 COMPRESSION = "compression"
 NEW_COMPRESSION = "newCompression"
+FLUSHED = "flushed"
+NEW_FLUSHED = "newFlushed"
 BACKUP_END = "backup.end"
 NEW_BACKUP_END = "newBackupEnd"
 BACKUP_PLACES = "backup.places"
@@ -112,6 +115,8 @@ _NAMES = frozenset(
         NEW_CLOCK,
         COMPRESSION,
         NEW_COMPRESSION,
+        FLUSHED,
+        NEW_FLUSHED,
         BACKUP_END,
         NEW_BACKUP_END,
         BACKUP_PLACES,
@@ -202,7 +207,7 @@ def numbered(names: list[str]) -> dict[str, list[int]]:
 def unfinished(names: list[str]) -> list[str]:
     """The names in a listing that a crash left half-finished. The next open removes them."""
     left = (NEW_VERSION, NEW_LOG, NEW_CLOCK, NEW_COMPRESSION, NEW_BACKUP_END, NEW_BACKUP_PLACES)
-    return [name for name in names if name in (*left, COPYING)]
+    return [name for name in names if name in (*left, NEW_FLUSHED, COPYING)]
 
 
 def is_later(data: bytes) -> bool:

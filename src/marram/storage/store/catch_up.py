@@ -6,6 +6,8 @@ limit. Finishing them in close() would not help a program that is killed or neve
 marram.open() does the overdue work before it returns. The checkpoint takes about as long as the log
 replay before it.
 
+Such a store also flushes a long log when it is closed (checkpoint/checkpointer.py).
+
 A server skips this, because it runs long enough for the background work to finish.
 
 Not here: when they are due (room/pace.py, engines/lsm/compaction/picker.py).
@@ -40,3 +42,5 @@ def catch_up(store: Store) -> None:
     except BaseException:
         store.close()
         raise
+    # The directory of a replica or of a cluster's node is not leading, and may have to roll back.
+    store.flushes_at_close = store.expiry.is_leading

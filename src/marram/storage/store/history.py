@@ -16,6 +16,7 @@ Old logs are dropped, the oldest first. "Kept logs" are those that recovery does
 
     the oldest log is needed by       it is dropped
     recovery                          never
+    nothing, but close() flushed it   not before the next checkpoint (rule close-keeps-the-log)
     a replica, a copy, or a feed      when the kept logs exceed both replica_log_bytes and the free
                                       disk space; a slow copy would otherwise start over for ever
     the next run of a backup          when the kept logs exceed both replica_log_bytes and
@@ -53,6 +54,7 @@ from marram.storage.log.decoder import FrameSource
 from marram.storage.log.format import LogHeader
 from marram.storage.log.tail import Frame, LogOffset, LogScan, chain_within, rest_of
 from marram.storage.log.writer import LogWriter
+from marram.storage.store.checkpoint.flushed_logs import NO_LOGS, FlushedLogs
 from marram.storage.store.commit.group import Point
 from marram.storage.store.commit.positions import LogPositions
 
@@ -171,6 +173,9 @@ class History:
         self._positions = positions
         self.backed_up: Sequence[int] = ()
         """The positions that the store's folders of backups have reached (backup_places.py)."""
+        self.flushed: FlushedLogs = NO_LOGS
+        self.flushed_bytes: int = 0
+        """The size of the logs that `flushed` keeps, as of the last release()."""
         self._lock = BriefLock()
         # `_lock` guards all of the following fields. Only unhold() changes one without the lock.
         self._logs: list[KeptLog] = []
@@ -373,6 +378,7 @@ class History:
             removed, self._damaged = self._damaged, []
             while self._is_excess(now_ms, free_bytes):
                 removed.append(self._drop_oldest())
+            self.flushed_bytes = sum(log.end or 0 for log in self._logs if self._is_flushed(log))
         return removed
 
     def release_for_space(self) -> list[int]:
@@ -537,9 +543,12 @@ class History:
         """Whether the oldest log is one that recovery does not need."""
         return self._logs[0].header.number < self._first_live
 
+    def _is_flushed(self, log: KeptLog) -> bool:
+        return self.flushed.has(log.header.number, self._first_live)
+
     def _is_excess(self, now_ms: int, free_bytes: int) -> bool:
         """Whether the oldest log is to be dropped, by the table at the top of this file."""
-        if not self._has_kept():
+        if not self._has_kept() or self._is_flushed(self._logs[0]):
             return False
         kept = [log.end or 0 for log in self._logs if log.header.number < self._first_live]
         if self._consumers_of_oldest():

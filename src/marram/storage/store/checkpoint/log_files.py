@@ -95,6 +95,10 @@ class LogFiles:
         """Return how many bytes of log a recovery would replay."""
         return self.earlier_bytes + self._group_commit.log.end
 
+    def uncheckpointed_bytes(self) -> int:
+        """Return live_bytes() plus the logs that close() has flushed (rule close-keeps-the-log)."""
+        return self.live_bytes() + self._history.flushed_bytes
+
     def written_bytes(self) -> int:
         """Return a running count of the bytes logged.
 

@@ -115,7 +115,7 @@ class Pace:
         checkpointer, reserve = self._checkpointer, self._reserve
         engine = checkpointer.engine
         engine.size_for(self.max_bytes or self._stored_limit())
-        log_bytes = self._logs.live_bytes() // (_FAR_BEHIND if self.is_far_behind else 1)
+        log_bytes = self._logs.uncheckpointed_bytes() // (_FAR_BEHIND if self.is_far_behind else 1)
         is_due = engine.generation_due(log_bytes, self._options)
         # If the free space cannot be read, the engine's answer in `is_due` stands.
         with ignoring(OSError):
