@@ -194,15 +194,13 @@ def test_many_are_added_behind_those_held() -> None:
     packed, model = Packed(Held), dict[bytes, Any]()
     keys = [b"%06d" % number for number in range(0, 20_000, 2)]
     values = [rng_value(number) for number in range(len(keys))]
-    for at in range(0, len(keys), 700):
-        packed.append_many(keys[at : at + 700], values[at : at + 700])
+    for key, value in zip(keys, values, strict=True):
+        packed.put(key, value)
     model = dict(zip(keys, values, strict=True))
     check(packed, model, random.Random(1))
     for key in keys[::3]:
         change(packed, model, key + b"x", b"between")
     check(packed, model, random.Random(2))
-    with pytest.raises(ValueError, match="ascend"):
-        packed.append_many([b"0"], [b""])
     requests = [[b"GET", keys[9]], [b"PING"], [b"GET", b"none"], [b"", b""]] * 50
     at = 0
     while at < len(requests):

@@ -27,7 +27,6 @@ cdef class Packed:
     cpdef grow(self, bytes key, int64_t size)
     cpdef bint overwrites(self, bytes key, Py_ssize_t stop) noexcept
     cpdef bint overwrite(self, bytes key, Py_ssize_t offset, bytes data) except -1
-    cpdef append_many(self, list keys, values)
     cpdef begin_loading(self, Py_ssize_t count)
     cdef int append_rows(
         self, const unsigned char* keys, const u32* key_ends, const unsigned char* values,

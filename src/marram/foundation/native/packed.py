@@ -224,15 +224,6 @@ class Packed:
         """
         return False
 
-    def append_many(self, keys: list[bytes], values: Sequence[Any]) -> None:
-        """put() keys that ascend and follow all existing keys. Raises ValueError if they do not."""
-        if len(values) != len(keys):
-            raise ValueError(f"{len(values)} values of {len(keys)} keys")
-        for key, value in zip(keys, values, strict=True):
-            if self._order.lasts and key <= self._order.lasts[-1]:
-                raise ValueError("keys do not ascend")
-            self.put(key, value)
-
     def begin_loading(self, count: int) -> None:
         """Prepare for about `count` keys or more. The map uses extra memory until end_loading()."""
 

@@ -398,28 +398,6 @@ cdef class Packed:
         write_into(stored.value, offset, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
         return True
 
-    cpdef append_many(self, list keys, values):
-        cdef Py_ssize_t at, count = len(keys)
-        cdef list stored = values if type(values) is list else list(values)
-        cdef bytes key, before
-        if len(stored) != count:
-            raise ValueError(f"{len(stored)} values of {count} keys")
-        before = None
-        if outermost(&(<Map*>self._map).tree, True).count:
-            before = self.keys(b"", None, 1, True, True)[0]
-        for at in range(count):
-            key = keys[at]
-            if before is not None and compare(
-                PyBytes_AS_STRING(before), PyBytes_GET_SIZE(before),
-                PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key),
-            ) >= 0:
-                raise ValueError("keys do not ascend")
-            before = key
-        at = self.put_many(keys, stored, 0)
-        while at < count:
-            self.put(keys[at], stored[at])
-            at = self.put_many(keys, stored, at + 1)
-
     cpdef begin_loading(self, Py_ssize_t count):
         begin_loading(&(<Map*>self._map).table, count)
 

@@ -2,7 +2,7 @@
 
 restore() verifies the whole backup, copies its files, and cuts the copy's log at the requested
 point. The backup is not changed. A backup is itself a store (backup.py), so a closed store can be
-the source too, for any point since its last checkpoint.
+the source too, for any point since its last checkpoint. close() of an lsm store may have made one.
 
 * The target becomes a store only in the last step, so an interrupted restore is not taken for one.
 * A store restored to a time has every write that was acknowledged before that time, and none that
