@@ -22,7 +22,7 @@
     reserve        holds disk space for the steps that free space (store/disk/reserve.py)
     clock          how far the store's clock is ahead of the wall clock, ms; 0 if missing (clock.py)
     compression    how new checkpoints and tables are compressed (storage/store/compression.py)
-    flushed        the old logs that close() has flushed (store/checkpoint/flushed_logs.py)
+    flushed        the old logs that close() has flushed (store.flushed_logs.py)
     backup.end     in a backup: where the original's history ends (storage/store/backup_end.py)
     backup.places  the folders that the store is backed up to (storage/store/backup_places.py)
     diverged-E-F-T.log  batches F to T of epoch E that the primary lacks (store/replica/diverged.py)

@@ -32,5 +32,6 @@ The store and its parts
     recovery.py         from the files to a map
     clock.py            the clock that deadlines are measured by
     damage.py           remembers that one of its files is damaged
+    flushed_logs.py     the old logs that stay after a flush at close()
     stats.py            the shapes of its statistics
 """

@@ -54,9 +54,9 @@ from marram.storage.log.decoder import FrameSource
 from marram.storage.log.format import LogHeader
 from marram.storage.log.tail import Frame, LogOffset, LogScan, chain_within, rest_of
 from marram.storage.log.writer import LogWriter
-from marram.storage.store.checkpoint.flushed_logs import NO_LOGS, FlushedLogs
 from marram.storage.store.commit.group import Point
 from marram.storage.store.commit.positions import LogPositions
+from marram.storage.store.flushed_logs import NO_LOGS, FlushedLogs
 
 if TYPE_CHECKING:
     from marram.storage.store.stats import HistoryStats

@@ -4,5 +4,4 @@ checkpointer.py  runs checkpoints, and retries those that fail
 generations.py   the steps from one checkpoint to the next
 log_files.py     syncing, switching and ending the current log
 retention.py     removes old logs
-flushed_logs.py  the old logs that stay after a flush at close()
 """

@@ -7,7 +7,7 @@ count toward making that checkpoint due. So the logs are no longer than without 
 The file has no influence on what is recovered. If it is missing or malformed, the logs are only
 removed sooner.
 
-Not here: when close() flushes (checkpointer.py), and which logs are kept (history.py).
+Not here: when close() flushes (checkpoint/), and which logs are kept (history.py).
 Threading: one thread, which holds the directory's lock.
 """
 
