@@ -332,7 +332,8 @@ class _Connection(HttpToolsProtocol):
             # has not started yet, and will see the change.
             path, _, query = url.partition(b"?")
             self.scope |= {"raw_path": path, "query_string": query}
-        if self._is_surplus:
+        # An older uvicorn looks for `Connection: close` only in its send(), which respond() avoids.
+        if self._is_surplus or not self.parser.should_keep_alive():
             self.cycle.keep_alive = False
         self.cycle.transport = self._response_transport
         self._unanswered.append(self.cycle)
