@@ -69,8 +69,8 @@ BUGS = {
     "a feed's copy keeps its last id": _bug(
         "only_the_replica_has",
         "server/listeners/http/watch.py",
-        "if event.position or after else",
-        "if event.position else",
+        "if position or after else",
+        "if position else",
     ),
     "a stopped replica logs its expiry": _bug(
         "stopped_replica",
