@@ -306,6 +306,16 @@ def test_a_fault_in_a_handler_is_logged_and_ends_only_its_call(
         assert client.call(h2.SCAN, message(b""), LOGIN).status == 0
 
 
+def test_a_reply_that_cannot_be_serialized_ends_its_call(
+    start: Start, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(key_values.messages, "GetReply", dict)
+    with connect(start()) as client:
+        assert client.call(h2.GET, message(KEY), LOGIN).status == Status.UNKNOWN
+        assert "AttributeError" in caplog.text
+        caplog.clear()
+
+
 def test_a_quiet_client_is_pinged_and_dropped_only_if_it_does_not_answer(start: Start) -> None:
     running = start(tcp_keepalive_s=100)
     with connect(running) as client:

@@ -151,7 +151,7 @@ class KeyValues:
                 count = min(items_for(rpc.spare_bytes, sent, size_bytes), _CHUNK)
                 start, stop = (start, cursor) if request.reverse else (cursor, stop)
 
-    async def Batch(self, rpc: Rpc) -> None:
+    async def Batch(self, rpc: Rpc) -> messages.BatchReply:
         """Check and change several keys atomically."""
         request = await rpc.receive(_parse_batch)
         if len(request.checks) + len(request.changes) > _SHORT_BATCH:
@@ -162,7 +162,7 @@ class KeyValues:
             if ops:
                 (reply,) = await call.execute(operations.commitif(ops), key=ops[0].key)
                 await self._calls.wait_committed(call, reply)
-        rpc.send(messages.BatchReply(committed=bool(reply), position=call.position_text()))
+        return messages.BatchReply(committed=bool(reply), position=call.position_text())
 
     async def Watch(self, rpc: Rpc) -> None:
         """Stream changes as they are committed."""

@@ -275,7 +275,10 @@ class Rpc(Stream):
             else:
                 awaited = handler.send(None)
         except StopIteration as end:
-            self._succeed(end.value)
+            try:
+                self._succeed(end.value)
+            except Exception as error:
+                self._fail(error)
         except asyncio.CancelledError:
             pass
         except Exception as error:
