@@ -84,8 +84,9 @@ cdef class Connection(PendingReplies):
     cpdef give_up(self, long long first, long long last)
     cdef _replace_by_errors(self, _Held entry, str why)
 
-    @cython.locals(buffered_bytes=Py_ssize_t)
     cpdef Py_ssize_t unsent_bytes(self) except -1
+    cdef Py_ssize_t _buffered_bytes(self) except -1
+    cdef bint _is_closing(self) except -1
 
     cdef _add(self, bytes data, long long position, Py_ssize_t replies)
 
@@ -102,8 +103,7 @@ cdef class Connection(PendingReplies):
     cdef _hold(self, long long position, long long heartbeat, bytes data, Py_ssize_t replies)
     cdef _keep_pace(self, Py_ssize_t size_bytes)
     cdef bint _is_ahead(self) except -1
-    # A limit may be too large for a C integer.
-    @cython.locals(hard_bytes=double)
+    @cython.locals(hard_bytes="long long")
     cdef _queue_push(self, message, long long position)
     cpdef flush_pushes(self)
     cpdef _resume(self, int reason)

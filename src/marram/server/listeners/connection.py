@@ -643,8 +643,7 @@ class Connection(PendingReplies):
 
     def unsent_bytes(self) -> int:
         """Return the size of all output that has not been sent yet."""
-        buffered_bytes = self.transport.get_write_buffer_size()
-        return self._out_bytes + self._held_bytes + buffered_bytes
+        return self._out_bytes + self._held_bytes + self._buffered_bytes()
 
     def tick(self) -> None:
         """Check the timeouts and the output limits. Called every second."""
@@ -668,6 +667,12 @@ class Connection(PendingReplies):
             self._check_output()
 
     # -- private -----------------------------------------------------------------------------------
+
+    def _buffered_bytes(self) -> int:
+        return self.transport.get_write_buffer_size()
+
+    def _is_closing(self) -> bool:
+        return self.transport.is_closing()
 
     def _add(self, data: bytes, position: int, replies: int) -> None:
         """Append output that waits for `position`, and on a leader for a heartbeat as well.
@@ -765,7 +770,7 @@ class Connection(PendingReplies):
     def _queue_push(self, message: Reply, position: int) -> None:
         """Queue a push, in order with the replies. It is flushed in a later callback."""
         # HOT: a PUBLISH runs this method once for each subscriber.
-        if self.transport.is_closing() or (self.stalled and self.stalled & (DRAINING | FAREWELL)):
+        if self._is_closing() or (self.stalled and self.stalled & (DRAINING | FAREWELL)):
             return
         self._add(self._pushes.encoded(message, self.session.protocol), position, 0)
         self._may_have_push = True
@@ -926,7 +931,7 @@ class Connection(PendingReplies):
 
     def _close_if_done(self) -> None:
         """Close if all replies are out, and either side has decided to close."""
-        if self._held or self._out or self._todo or self._unread or self.transport.is_closing():
+        if self._held or self._out or self._todo or self._unread or self._is_closing():
             return
         if self.stalled & DRAINING and not self._eof:
             # Announce the close to marram's own client (farewell.py). Its tasks share a connection,
@@ -963,7 +968,7 @@ class Connection(PendingReplies):
 
     def _is_connected(self) -> bool:
         """Whether the client can still receive a reply. The loop may not know yet that it left."""
-        return not (self.stalled & CLOSING or self.transport.is_closing() or self._is_abandoned())
+        return not (self.stalled & CLOSING or self._is_closing() or self._is_abandoned())
 
     def _is_abandoned(self) -> bool:
         """Whether the kernel knows that the client has closed its end. This costs a system call."""

@@ -52,6 +52,8 @@ cdef class RespConnection(Connection):
     cpdef _run(self, list requests)
 
     cdef Py_ssize_t _encode(self, list pieces, list request, reply) except -1
+    cdef Py_ssize_t _buffered_bytes(self) except -1
+    cdef bint _is_closing(self) except -1
     cdef _end_sure_replies(self, bint only_queued)
     cdef answer(self)
 

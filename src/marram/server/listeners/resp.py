@@ -231,6 +231,19 @@ class RespConnection(Connection):
         self.close_when_sent()
         return True
 
+    # HOT: the next two methods run for each subscriber of a message. Compiled, they call an
+    # EpollTransport directly, which saves a seventh of a PUBLISH to 100.
+
+    def _buffered_bytes(self) -> int:
+        if self._epoll_transport is None:
+            return Connection._buffered_bytes(self)
+        return self._epoll_transport.get_write_buffer_size()
+
+    def _is_closing(self) -> bool:
+        if self._epoll_transport is None:
+            return Connection._is_closing(self)
+        return self._epoll_transport.is_closing()
+
     def _end_sure_replies(self, only_queued: bool) -> None:
         """Set the replies so far apart: they need no commit, so a failed commit must spare them.
 
