@@ -128,6 +128,19 @@ def test_the_cold_first_call_of_a_burst_does_not_stand_for_the_others(
     assert entry.timed_calls < entry.calls / 100
 
 
+def test_a_subcommand_of_constant_time_is_sampled_after_every_tick(
+    world: World, client: Client
+) -> None:
+    (entry,) = [each for each in world.node.commands.statistics() if each.name == "xgroup|setid"]
+    client("XGROUP", "CREATE", "s", "g", "0", "MKSTREAM")
+    for _ in range(3):
+        before = entry.timed_calls
+        world.node.tick()
+        for _ in range(20):
+            client("XGROUP", "SETID", "s", "g", "0")
+        assert 0 < entry.timed_calls - before < 20
+
+
 def test_info_says_how_fast_commands_come(world: World, client: Client) -> None:
     for _ in range(5):
         world.node.tick()

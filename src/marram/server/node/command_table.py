@@ -187,7 +187,7 @@ class CommandTable:
         )
         entries = self._entries.values()
         self._all = (*entries, *(sub for entry in entries for sub in entry.subs.values()))
-        self._fast = tuple(entry for entry in entries if entry.fast)
+        self._fast = tuple(entry for entry in self._all if entry.fast)
 
     def __len__(self) -> int:
         return len(self._entries)
