@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from marram.foundation.coding.streams import NO_ID, SET_LAST, STREAM
+from marram.foundation.native.elements import op
 from marram.foundation.protocol.replies import NULL_ARRAY
+from marram.storage.interchange.rdb import payload_of
 from tests.server.node.harness import Client, World
 
 
@@ -45,6 +48,23 @@ def test_the_count_of_deliveries_ends_at_its_greatest(client: Client) -> None:
     client(*claim, "FORCE", "RETRYCOUNT", 2**63 - 1)
     client(*claim)
     assert client("XPENDING", "s", "g", "-", "+", "9") == [[b"1-1", b"c", 0, 2**63 - 1]]
+
+
+def test_the_counts_of_added_and_read_entries_end_at_their_greatest(client: Client) -> None:
+    most = 2**63 - 1
+    client("XGROUP", "CREATE", "s", "g", "0", "MKSTREAM", "ENTRIESREAD", most)
+    client("XSETID", "s", "1-1", "ENTRIESADDED", most)
+    client("XADD", "s", "2-1", "f", "v")
+    client("XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">")
+    assert client("XINFO", "STREAM", "s")[b"entries-added"] == most
+    assert client("XINFO", "GROUPS", "s")[0][b"entries-read"] == most
+
+
+def test_a_stream_restored_with_the_greatest_count_can_still_be_stored(client: Client) -> None:
+    client("RESTORE", "s", 0, payload_of(STREAM, op(SET_LAST, [NO_ID, b"\xff" * 8, NO_ID])))
+    client("XADD", "s", "1-1", "f", "v")
+    client("RESTORE", "t", 0, client("DUMP", "s"))
+    assert client("XINFO", "STREAM", "t")[b"entries-added"] == 2**63 - 1
 
 
 def test_nothing_follows_the_greatest_id(client: Client) -> None:

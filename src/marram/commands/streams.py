@@ -41,6 +41,7 @@ from marram.foundation.coding.collections import ADD, REMOVE, number
 from marram.foundation.coding.streams import (
     ACK,
     CONSUMER,
+    COUNT_MAX,
     GROUP,
     LAST_ID,
     NO_ID,
@@ -59,7 +60,6 @@ from marram.foundation.protocol.replies import NULL_ARRAY, OK, ByKey, Reply
 from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _LONGEST_MS: Final = 2**53
-_COUNT_MAX: Final = 2**63 - 1  # the highest delivery count
 _READING: Final = " in XREADGROUP with GROUP option"
 _NOT_IN_XREAD: Final = (
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> "
@@ -559,7 +559,7 @@ class _Claim:
     def _give(self, id_: bytes, before: Delivery | None) -> None:
         count = self.deliveries
         if count is None:
-            count = min((1 if before is None else before.count) + (not self.just_id), _COUNT_MAX)
+            count = min((1 if before is None else before.count) + (not self.just_id), COUNT_MAX)
         items = [self._name, self._consumer, id_, number(self.time_ms), number(count)]
         self._ops.append(op(PENDING, items))
 
@@ -616,7 +616,7 @@ def xautoclaim(reader: KeyspaceReader, args: Args) -> Batch:
             just_id = True
         elif given.upper() == b"COUNT" and (operand := next(words, None)) is not None:
             count = integer(operand, "ERR COUNT must be > 0")
-            if not 1 <= count <= _COUNT_MAX // 16:  # the bound is Redis's
+            if not 1 <= count <= COUNT_MAX // 16:  # the bound is Redis's
                 raise CommandError("ERR COUNT must be > 0")
         else:
             raise CommandError(SYNTAX)

@@ -45,6 +45,8 @@ TRIM, SET_LAST, GROUP, NO_GROUP, CONSUMER, NO_CONSUMER, PENDING, ACK = range(10,
 ID_BYTES: Final = 16
 NO_ID: Final = bytes(ID_BYTES)
 LAST_ID: Final = b"\xff" * ID_BYTES
+COUNT_MAX: Final = 2**63 - 1
+"""Counts of entries and of deliveries stop here, at the greatest integer that a reply can hold."""
 _NAME: Final = -1  # the size of a name, which may have any length
 _ITEM_SIZES: Final = {
     TRIM: (NUMBER_BYTES,),
@@ -307,7 +309,7 @@ class Stream(Entries):
             if items[0] > self.last:
                 self.add(items)
                 self.last = items[0]
-                self.added += 1
+                self.added = min(self.added + 1, COUNT_MAX)
         elif kind >= _GROUP:
             self._take_group(kind, items)
         elif kind == REMOVE:
@@ -318,7 +320,7 @@ class Stream(Entries):
             self.trim(min(self.count(), read_number(items[0])))
         else:
             self.last = max(items[0], self.end(reverse=True) or NO_ID)
-            self.added, self.most_deleted = read_number(items[1]), items[2]
+            self.added, self.most_deleted = min(read_number(items[1]), COUNT_MAX), items[2]
 
     def _take_group(self, kind: int, items: list[bytes]) -> None:
         name = items[0]
@@ -339,7 +341,7 @@ class Stream(Entries):
             for at in range(1, len(items)):
                 self._forget(name, group.take(items[at]))
         elif kind == _GROUP:
-            group.last, group.read = items[1], read_number(items[2]) - 1
+            group.last, group.read = items[1], min(read_number(items[2]) - 1, COUNT_MAX)
         elif kind == CONSUMER:
             consumer = group.consumers.get(items[1])
             if consumer is None:
