@@ -13,6 +13,7 @@ from marram.foundation.protocol.replies import ErrorReply
 from marram.server.config import OPTIONS
 from marram.server.listeners.calls import Calls
 from marram.server.listeners.http.app import ROUTES
+from marram.server.replication.replication import Replication
 from tests.server.serving import Running, serving
 
 PAGE = (Path(__file__).parents[2] / "docs" / "protocols" / "http.md").read_text()
@@ -73,14 +74,16 @@ def test_its_limits_have_the_defaults_it_says() -> None:
         assert defaults[flag] == int(number) * (1 << 20 if mib else 1), flag
 
 
-def test_a_commands_error_has_the_status_and_code_of_its_row_in_the_manual(tmp_path: Path) -> None:
+def test_a_commands_error_has_the_status_and_code_of_its_row_in_the_manual(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     text = (Path(__file__).parents[2] / "docs" / "errors.md").read_text()
     rows = re.findall(r"\| (`[A-Z]{3,}\b[^|]*) \| (\d{3} `[^|]*) \|", text)
     cases = [(word, http) for redis, http in rows for word in re.findall(r"`([A-Z]+)`", redis)]
     assert len(cases) > 20
     with serving(tmp_path) as running:
         calls = Calls("http", running.server.node, running.server._committer)
-        calls._leader_for = lambda reply: "127.0.0.1:1"
+        monkeypatch.setattr(Replication, "primary", {"http": "127.0.0.1:1"})
         for word, http in cases:
             if word != "CONFLICT":  # it needs a snapshot, which no request leaves open
                 refused = calls.refusal_of(ErrorReply(f"{word} 1 why"))
