@@ -55,10 +55,9 @@ class Stepper:
     first: the oldest key that a transaction has last found. Its next scan starts there, because
     on etcd and PostgreSQL a scan steps over the deleted keys before it. b"" starts over.
     fallbacks: how many steps the handle has declined.
-    parks: whether the last step that had to wait has run on a server, which can park steps.
     """
 
-    __slots__ = ("_idle", "_veto", "db", "fallbacks", "first", "parks", "root")
+    __slots__ = ("_idle", "_veto", "db", "fallbacks", "first", "root")
 
     def __init__(self, db: AnyHandle, root: bytes, veto: Veto | None = None) -> None:
         self._veto = veto
@@ -66,7 +65,6 @@ class Stepper:
         self.root: bytes = root
         self.first: bytes = b""
         self.fallbacks: int = 0
-        self.parks: bool = False
         # This is the last Wait for a job, with a countdown of the time for which it stays valid.
         self._idle: tuple[Wait, Callable[[], float]] | None = None
 
@@ -80,7 +78,6 @@ class Stepper:
         found = await self.run_once(step, args, wait_s)
         if not isinstance(found, Wait):
             return found
-        self.parks = not found.ms
         if wait_s > 0 and found.ms:
             wait_s = min(wait_s, found.ms / 1000)
             prefix = self.root if found.key.startswith(QUEUES) else found.key

@@ -6,7 +6,6 @@
     plan.py        their settings, and the requests to stop
     slots.py       the states of a slot, in which one job runs
     run.py         one call of run(): claims jobs, ends them, watches time limits, and stops
-    parked.py      the claim with which an idle worker waits at a server
     schedules.py   periodic jobs
     shell.py       what a run needs of threads or tasks
     threads.py     that, for Worker
