@@ -18,6 +18,7 @@ from marram.foundation.options import Options
 from marram.storage.engines.lsm.compaction import compactor
 from marram.storage.store.checkpoint import checkpointer
 from marram.storage.store.opening import open_store
+from marram.storage.tools.restore import RestorePoint, restore
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 
@@ -39,10 +40,10 @@ def filled(env: Env, **options: Any) -> marram.DB:
     return db
 
 
-def replayed(env: Env) -> int:
-    """Return how many batches an opening replays. The store must have ROWS."""
+def replayed(env: Env, others: dict[bytes, bytes] | None = None) -> int:
+    """Return how many batches an opening replays. The store must have ROWS and `others`."""
     with marram.open("/db", env=env, read_only=True) as db:
-        assert dict(db.scan()) == ROWS
+        assert dict(db.scan()) == ROWS | (others or {})
         return db.stats()["recovery"]["replayed_batches"]
 
 
@@ -102,6 +103,85 @@ def test_a_backup_continues_from_before_the_close(tmp_path: Path) -> None:
     assert sorted(tmp_path.glob("bucket/**/copies/*")) == copies != []
     with marram.open(tmp_path / "restored", restore_from=url) as db:
         assert dict(db.scan()) == ROWS
+
+
+def restored(env: Env, sequence: int, target: str) -> dict[bytes, bytes]:
+    restore(env, "/db", target, to=RestorePoint(sequence=sequence))
+    with marram.open(target, env=env) as db:
+        return dict(db.scan())
+
+
+def checkpoints(env: Env) -> int:
+    return sum(name.startswith("checkpoint.") for name in env.list_dir("/db"))
+
+
+@pytest.mark.parametrize("has_tables", [False, True])
+def test_a_restore_goes_back_before_several_closes_until_a_checkpoint(has_tables: bool) -> None:
+    env, states = MemoryEnv(), dict[int, dict[bytes, bytes]]()
+    with opened(env) as db:
+        db.put(b"old", b"value")
+        if has_tables:
+            db.checkpoint()
+    for number in range(2):
+        with opened(env) as db:
+            db.put_many(dict.fromkeys(ROWS, bytes(100 + number)))
+            states[db.position.sequence] = dict(db.scan())
+            db.delete(b"old")
+            db.put_many(ROWS)
+        assert replayed(env) == 0
+    opened(env).close()
+    assert {at: restored(env, at, f"/at{at}") for at in states} == states
+    with opened(env) as db:
+        db.checkpoint()
+        assert (checkpoints(env), logs(env)) == (1, 1)
+    with pytest.raises(marram.InvalidArgument, match="it begins at"):
+        restored(env, min(states), "/later")
+
+
+@pytest.mark.parametrize("how", ["clear", "range", "keys"])
+def test_a_restore_undoes_a_large_deletion_after_another_opening(how: str) -> None:
+    env, old = MemoryEnv(threads=True), {b"k%d" % number: bytes(1000) for number in range(50)}
+    with opened(env) as db:
+        db.put_many(old)
+        db.checkpoint()
+        if how == "clear":
+            db.clear()
+        elif how == "range":
+            db.typed(str, bytes, b"k").clear()
+        else:
+            for key in old:
+                db.delete(key)
+        db.put_many(ROWS)
+    opened(env).close()
+    assert replayed(env) > 0
+    assert restored(env, 1, "/restored") == old
+
+
+def test_a_restore_begins_after_the_tables_that_a_compaction_has_removed() -> None:
+    env = MemoryEnv(threads=True)
+    with filled(env) as db:
+        db.checkpoint()
+        db.put_many(ROWS)
+    with opened(env) as db:
+        db.store.engine.compact(None, None)
+        db.put(b"third", b"")
+        db.put_many(ROWS)
+    assert replayed(env, {b"third": b""}) == 0
+    assert restored(env, 3, "/third") == {**ROWS, b"third": b""}
+    with pytest.raises(marram.InvalidArgument, match="it begins at position 2"):
+        restored(env, 1, "/first")
+
+
+def test_a_restore_still_leaves_out_what_a_program_wrote_to_a_backup() -> None:
+    env = MemoryEnv()
+    with opened(env) as db:
+        db.put(b"original", b"")
+        db.backup("/copy")
+    with marram.open("/copy", env=env) as db:
+        db.put_many(ROWS)
+    restore(env, "/copy", "/restored", is_in_series=True)
+    with marram.open("/restored", env=env) as db:
+        assert dict(db.scan()) == {b"original": b""}
 
 
 def test_a_servers_store_keeps_the_flushed_log_for_replicas_and_does_not_flush() -> None:
@@ -201,6 +281,7 @@ def test_a_power_cut_at_any_call_of_the_close_loses_no_row_and_no_log(survival: 
     for clone in clones:
         with opened(clone) as db:
             assert (dict(db.scan()), db.store.history.oldest) == (ROWS, 0)
+        assert restored(clone, 0, "/empty") == {}
 
 
 def test_a_malformed_file_only_costs_the_old_logs() -> None:

@@ -4,6 +4,9 @@ Rule close-keeps-the-log: the flush at close() takes no log away from a watch, a
 that resumes after the next opening. The flushed logs stay until the next ordinary checkpoint, and
 count toward making that checkpoint due. So the logs are no longer than without the flush.
 
+Each flushed log keeps its checkpoint, which is only a list of tables. So a restore can go back to
+that checkpoint until a compaction removes one of those tables.
+
 The file has no influence on what is recovered. If it is missing or malformed, the logs are only
 removed sooner.
 
@@ -26,7 +29,7 @@ class FlushedLogs(NamedTuple):
     generation: int
 
     def has(self, number: int, generation: int) -> bool:
-        """Whether log `number` has to be kept while `generation` is the active generation."""
+        """Whether log and checkpoint `number` are kept while `generation` is the active one."""
         return self.first <= number < generation <= self.generation
 
 

@@ -2,7 +2,8 @@
 
 restore() verifies the whole backup, copies its files, and cuts the copy's log at the requested
 point. The backup is not changed. A backup is itself a store (backup.py), so a closed store can be
-the source too, for any point since its last checkpoint. close() of an lsm store may have made one.
+the source too, for any point since its last checkpoint. A flush at close() counts as that
+checkpoint only once a compaction has replaced the tables from before it (store/flushed_logs.py).
 
 * The target becomes a store only in the last step, so an interrupted restore is not taken for one.
 * A store restored to a time has every write that was acknowledged before that time, and none that
@@ -21,6 +22,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Set
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import Final, NamedTuple
@@ -49,6 +51,8 @@ from marram.storage.store.clock import read_ahead, store_time, wall_time, write_
 from marram.storage.store.directory import new_directory
 from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.epochs import is_elected, of_restore
+from marram.storage.store.flushed_logs import read_flushed
+from marram.storage.store.recovery import kept_headers
 from marram.storage.tools.backup import make_folder
 from marram.storage.tools.long_log import flush_long_log
 from marram.storage.tools.verify import verify_files
@@ -178,6 +182,8 @@ def restore(
             _check_usable(lock, source, logs, to, problems[0])
         if to is None and reach.is_backup and reach.end.sequence < reach.record.sequence:
             raise Corruption(f"the backup {lack_of(reach)}. --to restores up to {logs.reached}")
+        if to is not None:
+            logs = logs._replace(headers=_with_flushed(env, source, logs.headers))
         with new_directory(lock.env, target) as both:
             return _copy_store(readable(both, source)[0], source, target, progress, logs, to)
     finally:
@@ -222,6 +228,21 @@ def logs_to_restore(env: Env, source: str, reach: Reach, *, is_in_series: bool) 
     if reach.headers[0].number:
         warn("was opened, and a checkpoint has erased its earlier times")
     return whole if reach.is_changed and keeps_own else Logs(reach.headers, end, record.ahead_ms)
+
+
+def _with_flushed(env: Env, source: str, live: list[LogHeader]) -> list[LogHeader]:
+    """Return the logs from the oldest kept checkpoint whose tables the store still has."""
+    generation, store_id = live[0].number, live[0].store_id
+    found, flushed = layout.numbered(env.list_dir(source)), read_flushed(env, source)
+    older = [number for number in found["logfile"] if flushed.has(number, generation)]
+    kept = kept_headers(env, source, live[0], older)
+    tables = set(engines.state_of(env, source, generation, store_id)[1] or ()) if kept else set()
+    for at, header in enumerate(kept):
+        # Skip a checkpoint that is missing or damaged, because the store does not depend on it.
+        with suppress(FileNotFoundError, Corruption):
+            if tables.issuperset(engines.state_of(env, source, header.number, store_id)[1] or ()):
+                return [*kept[at:], *live]
+    return live
 
 
 def lack_of(reach: Reach) -> str:
