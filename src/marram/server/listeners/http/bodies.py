@@ -202,6 +202,8 @@ def items_of(rows: list[tuple[bytes, ...]], encoding: str) -> Sliced[JsonText]:
     pieces: list[Piece] = [b"["]
     opening = b"{"
     for run in runs_of(rows):
+        # No pause follows the last run: all rows would be held beside all of their text.
+        yield
         text: list[Piece] = []
         for key, value in run:
             text += opening, key_member(key)
@@ -209,7 +211,6 @@ def items_of(rows: list[tuple[bytes, ...]], encoding: str) -> Sliced[JsonText]:
             opening = b"}, {"
         pieces += joined(text)
         del text
-        yield
     return JsonText([*pieces, b"}]" if rows else b"]"])
 
 
