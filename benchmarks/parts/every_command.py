@@ -20,6 +20,8 @@ key runs with 10 and with 100,000 elements; a string has ten bytes for each. A f
 server's processor time for one request in a pipeline of up to 200, or alone if it handles all
 100,000 elements. The servers take up to 15 turns, fewer for long requests, and the lower
 quartile of their times counts. Both run on the same core, and write their log without syncing it.
+Work that a server leaves for later is not counted. marram frees a large collection later, also
+after `DEL`, and decodes a copy at its first use.
 
 The first table counts a request if either size meets the condition. The second has the requests in
 which marram is furthest behind. `python -m benchmarks.every_command` prints all of them."""
