@@ -44,5 +44,5 @@ def tune_heap() -> None:
         _mallopt(_M_ARENA_MAX, 1)
         _mallopt(_M_MMAP_THRESHOLD, _MAPPED_BYTES)
         # Setting one threshold stops glibc from adjusting either. So set the trim threshold too, to
-        # twice the mmap threshold, as glibc would.
+        # twice the mmap threshold, as glibc would. native/trimming.pxd restores this value.
         _mallopt(_M_TRIM_THRESHOLD, 2 * _MAPPED_BYTES)

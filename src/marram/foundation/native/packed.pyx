@@ -40,7 +40,7 @@ from marram.foundation.native.tree cimport (
     Node, add_late, count_less, descend, fetch_ahead, find, insert, insert_late, outermost,
     take_out, take_out_many,
 )
-from marram.foundation.native.trimming cimport Trim, end_trim, take_unused
+from marram.foundation.native.trimming cimport Trim, begin_trim, end_trim, take_unused
 
 from marram.foundation.native.freeing import BACKLOG
 
@@ -92,14 +92,11 @@ cdef Py_ssize_t _take_first(Map* map, bytes start, bytes stop, Item** items) noe
 
 
 def _slices(size_t map):
-    cdef bint trims = is_large(<Map*>map), in_slices = trims and _backlog.freers
-    cdef Trim trim = Trim(NULL, 0, 0)
-    # The first pass only occupies the end of the heap, which free() would give back in one go.
-    while in_slices and take_unused(&trim):
-        yield True
+    cdef bint trims = is_large(<Map*>map)
+    cdef Trim trim = begin_trim(trims and _backlog.freers)
     while free_slice(<Map*>map):
         yield True
-    while in_slices and take_unused(&trim):
+    while take_unused(&trim):
         yield True
     if trims:
         end_trim(&trim)

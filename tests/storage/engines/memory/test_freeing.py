@@ -108,38 +108,67 @@ def test_a_map_of_any_shape_releases_all_its_values(count: int) -> None:
     assert sys.getrefcount(value) == unused
 
 
-FREE_A_LARGE_MAP = """
+AS_IN_A_SERVER = """
 import mmap, random
 from marram.foundation.coding.entry import Entry
 from marram.foundation.env.heap import tune_heap
 from marram.foundation.native.freeing import BACKLOG
 from marram.foundation.native.packed import Packed
 
-def show():
+def show(field):
     with open("/proc/self/statm") as file:
-        print(int(file.read().split()[1]) * mmap.PAGESIZE >> 20)
+        print(int(file.read().split()[field]) * mmap.PAGESIZE >> 20)
 
+ADDRESS_SPACE, RESIDENT = 0, 1
 tune_heap()
 BACKLOG.defer(True)
-show()
 packed, rng = Packed(Entry), random.Random(1)
+"""
+FREE_A_LARGE_MAP = """
+show(RESIDENT)
 for value, count in (b"v" * 900, 12_000), (b"v" * 50_000, 2000):
     for _ in range(count):
         packed.put(rng.randbytes(8), value + b"!")
-show()
+show(RESIDENT)
 del packed
 while BACKLOG.free_some():
-    show()
+    show(RESIDENT)
 """
+WRITE_WHILE_MAPS_ARE_FREED = """
+small, large = bytes(900), bytes(1_000_000)
+for _ in range(30):
+    for _ in range(10_000):
+        packed.put(rng.randbytes(8), small)
+    packed = Packed(Entry)
+    for _ in range(40):
+        BACKLOG.free_some()
+        packed.put(rng.randbytes(8), large + b"!")
+    while BACKLOG.free_some():
+        pass
+    show(ADDRESS_SPACE)
+"""
+
+needs_trimming = pytest.mark.skipif(
+    state() != "compiled" or platform.libc_ver()[0] != "glibc", reason="needs slabs and glibc"
+)
+
+
+def sizes_mib(program: str) -> list[int]:
+    output = subprocess.check_output([sys.executable, "-c", AS_IN_A_SERVER + program])
+    return [int(size) for size in output.split()]
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(
-    state() != "compiled" or platform.libc_ver()[0] != "glibc", reason="needs slabs and glibc"
-)
+@needs_trimming
+def test_writes_beside_the_freeing_of_maps_do_not_keep_extending_the_heap() -> None:
+    sizes = sizes_mib(WRITE_WHILE_MAPS_ARE_FREED)
+    assert max(sizes) < sizes[1] + 16
+
+
+@pytest.mark.slow
+@needs_trimming
 def test_a_large_map_returns_its_memory_to_the_system_a_slice_at_a_time() -> None:
-    output = subprocess.check_output([sys.executable, "-c", FREE_A_LARGE_MAP])
-    empty, *sizes = map(int, output.split())
+    empty, *sizes = sizes_mib(FREE_A_LARGE_MAP)
     assert sizes[0] > empty + 100
     assert sizes[-1] < empty + 10
     assert max(before - after for before, after in pairwise(sizes)) < 20
