@@ -612,7 +612,10 @@ class Membership(MemberState):
 
     def _ring(self) -> None:
         self._timer = None
-        self.tick(self._now())
+        if self.election.deadline_ns == self._timer_ns:
+            self.tick(self._now())
+        else:
+            self._arm()
 
     # -- messages from other members ---------------------------------------------------------------
 
