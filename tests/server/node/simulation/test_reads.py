@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from marram.errors import OutcomeUnknown
-from marram.foundation.protocol.replies import OK, ErrorReply
+from marram.foundation.protocol.replies import OK, QUEUED, ErrorReply
 from marram.server.commit import STILL_REPLICATING
 from tests.server.node.simulation.clients import Connection
 from tests.server.node.simulation.events import isolate
@@ -68,6 +68,26 @@ def test_a_pipelined_transaction_needs_a_heartbeat_only_for_a_read_before_it(
         client.send(*((words, replies.append) for words in commands))
         assert shard.time.until(lambda: len(replies) == len(commands), 150, step_ms=1)
         assert (replies[-1], election.last_heartbeat - before) == ([OK], reads_first)
+
+
+def test_the_reads_of_a_pipelined_transaction_are_not_confirmed_by_an_earlier_write() -> None:
+    with Shard(1, election_timeout_ms=1000) as shard:
+        shard.found(3)
+        leader, *followers = shard.hosts.values()
+        shard.network.delay_ms = lambda: 20
+        written, replies = [], []
+        writer, reader = Connection(leader), Connection(leader)
+        writer.send((("SET", "k", "v"), written.append))
+        shard.time.advance(55)  # the acknowledgements of the write are in flight
+        for follower in followers:
+            shard.network.cut(leader.name, follower.name)
+        shard.network.delay_ms = lambda: 1
+        reader.send(*((words, replies.append) for words in [("MULTI",), ("GET", "k"), ("EXEC",)]))
+        shard.time.advance(2)
+        assert not written
+        shard.time.advance(3000)
+        assert written == [OK]
+        assert replies == [OK, QUEUED, ErrorReply(f"OUTCOMEUNKNOWN {STILL_REPLICATING}")]
 
 
 def test_a_pipeline_that_resumes_while_its_leader_withdraws_is_not_served() -> None:
