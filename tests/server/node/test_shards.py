@@ -91,6 +91,23 @@ def test_slots_move_with_their_keys_and_both_shards_record_it(net: Net) -> None:
     assert sum(map(len, spaces)) == 201, "nothing is left where it was"
 
 
+def test_a_follower_redirects_the_reads_of_a_moved_slot_before_its_keys_are_deleted(
+    net: Net,
+) -> None:
+    a, b = begin(net, "ab").values()
+    follower = net.world("f", cluster="a")
+    a("SET", "k", "v")
+    net.advance(1000)
+    reader = follower.client()
+    assert (reader("READONLY"), reader("GET", "k")) == (OK, b"v")
+    # The deletions arrive before the follower's next tick.
+    follower.node.member.membership.tick = lambda now_ns: None
+    move(net, b, str(slot_of(b"k")))
+    net.advance(200)
+    assert not follower.store.engine.spaces[0]
+    assert reader.error("GET", "k") == f"MOVED {slot_of(b'k')} b:7379"
+
+
 @pytest.mark.parametrize("ahead_s", [-3600, 3600])
 def test_moved_keys_keep_their_ttl_although_the_wall_clocks_differ(net: Net, ahead_s: int) -> None:
     a, b = begin(net, "ab").values()

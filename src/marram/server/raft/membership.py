@@ -202,6 +202,7 @@ class Membership(MemberState):
         self.replication.node.users.are_restored = lambda: self.shard.is_recovering
         self.replication.node.channels.tell_others = self.broadcast.publish
         self.replication.node.shard_channels.tell_others = self.broadcast.publish_here
+        self.replication.intake.on_moves = self._load_slots
         self._step_down()
         self._load_rows()
         if not self.is_removed:
@@ -748,7 +749,8 @@ class Membership(MemberState):
         """Whether a message is a heartbeat of the known leader, or a reply to this leader's own.
 
         HOT: each round of reads has these, so the rows are not loaded for them. A leader loads each
-        membership row as it writes it, and a follower answers its leader whatever the members are.
+        row as it writes it. A follower answers its leader whatever the members are, and loads the
+        slots as they move.
         """
         if isinstance(message, HeartbeatReply):
             return self.leads
@@ -802,6 +804,12 @@ class Membership(MemberState):
             if self.leadership is not None:
                 self.replication.levels.change_voters(self.roster.members.sets)
             self._update_gate()
+
+    def _load_slots(self) -> None:
+        """At a follower: stop serving the slots that have left, before their keys are deleted."""
+        # The slots are loaded by the shard's id, so a new roster must come first, in the next tick.
+        if read_row(self._store, MEMBERS_KEY) == self._row:
+            self.shard.load()
 
     def _has_removed(self, member: bytes, tip: tuple[int, int]) -> bool:
         """Whether the removal of `member` is known to be committed. tip: its newest batch."""

@@ -8,11 +8,14 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from marram.foundation.coding.batch import changes_of
 from marram.foundation.env.layout import diverged_epoch
 from marram.server.node.features import users
 from marram.server.node.pipeline import Pipeline
 from marram.server.replication.room import ServerRoom
+from marram.server.replication.shard_copy import MOVES_KEY
 from marram.storage.log.tail import Frame
 from marram.storage.store.write.frames import batches_of, may_change_own_row
 
@@ -34,6 +37,8 @@ class Intake:
 
         It is cleared once the replica has caught up. See storage/store/earlier/dropped_rows.py.
         """
+        self.on_moves: Callable[[], None] | None = None
+        """In a cluster: called after a frame that may have changed which slots are moving."""
         self._node = node
         self._room = room
 
@@ -51,6 +56,8 @@ class Intake:
             self._node.store.write_frame(frame)
             if may_change_own_row(frame, users.ROW):
                 self._node.users.row_changed()
+            if self.on_moves is not None and may_change_own_row(frame, MOVES_KEY):
+                self.on_moves()
         finally:
             self._room.arrived_bytes = 0
         self.received_bytes += len(frame.payload)
