@@ -16,7 +16,7 @@ from marram.errors import OutcomeUnknown
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.foundation.options import Options
-from marram.server.commit import SHORT_NS, Committer, PendingReplies
+from marram.server.commit import BRIEF_NS, SHORT_NS, Committer, PendingReplies
 from marram.server.listeners.links import EventLoopHooks
 from marram.storage.store.commit.positions import LogPositions
 from marram.storage.store.opening import open_store
@@ -213,7 +213,9 @@ def test_a_group_is_synced_on_the_loop_if_all_clients_wait_for_it_anyway(tmp_pat
             last = await turn(one, two)
         assert last == "MainThread"  # ... or many that all write
         committer.has_answered = True
-        assert "marram-commit" in await turn(one, two)  # another client is at work
+        assert await turn(one, two) == "MainThread"  # a reader waits for a brief sync, ...
+        committer.has_answered, store.group_commit.figures.recent_sync_ns = True, BRIEF_NS
+        assert "marram-commit" in await turn(one, two)  # ... but not for a longer one
         for _ in range(10):
             last = await turn(one, two)
         assert last == "MainThread"

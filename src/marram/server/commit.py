@@ -31,7 +31,8 @@ Which thread syncs: batches that arrive while a group is being written share the
 on the loop avoids two thread switches, and all requests that arrive meanwhile form one large group.
 But it blocks all clients. So the loop syncs only if all active clients wait for the sync anyway.
 That is so if only one client is active. It is also so if all clients only write, provided that
-recent syncs took less than SHORT_NS. Otherwise the sync thread does it. That thread also writes
+recent syncs took less than SHORT_NS. A server without replicas also lets its readers wait, while
+recent syncs took less than BRIEF_NS. Otherwise the sync thread does it. That thread also writes
 every group over _LARGE_GROUP_BYTES, whether or not it is synced.
 
 The loop never syncs on a replica, nor while commits wait for other nodes. It has to exchange acks
@@ -93,6 +94,8 @@ _LARGE_GROUP_BYTES: Final = knob("server.commit.large_group_bytes", 4 << 20)
 """Writing a larger group would block the loop for milliseconds, even without a sync."""
 SHORT_NS: Final = 2_000_000
 """The longest sync for which the loop may block if several clients are active."""
+BRIEF_NS: Final = 500_000
+"""The longest sync for which the loop may block if clients read, too."""
 
 
 class PendingReplies:
@@ -359,10 +362,14 @@ class Committer:
         # Never block the loop while commits depend on the acknowledgements of other nodes.
         if self.positions.bound is not None:
             return False
-        return self._alone_streak >= _STREAK_GROUPS or (
-            self._writers_streak >= _STREAK_GROUPS
-            and self.group_commit.figures.recent_sync_ns < SHORT_NS
-        )
+        if self._alone_streak >= _STREAK_GROUPS:
+            return True
+        figures = self.group_commit.figures
+        if self._writers_streak >= _STREAK_GROUPS:
+            return figures.recent_sync_ns < SHORT_NS
+        # The average of the syncs' times begins at 0, so it means nothing until some have run.
+        is_brief = figures.syncs >= _STREAK_GROUPS and figures.recent_sync_ns < BRIEF_NS
+        return is_brief and not self.audience.is_there
 
     def _arm(self) -> None:
         if not (self.is_armed or self._writing):
