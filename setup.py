@@ -53,8 +53,8 @@ _MADE_FROM = _SHIPPED_C / "made-from"  # a digest of the sources; patched ones n
 _PROCESSORS = os.cpu_count() or 1
 
 # Processor time for all modules, on a Xeon of 2 GHz.
-_CYTHON_S = 200
-_COMPILER_S = 760
+_CYTHON_S = 230
+_COMPILER_S = 880
 
 _REPORT_EVERY_S = 15
 
