@@ -370,7 +370,7 @@ class KeyspaceReader:
         """
         self._note_range(self.keyspace, start, stop)
         space = self._engine.spaces[self.keyspace]
-        if not space.volatile:
+        if not space.may_have_expired(self.now_ms):
             found = space.keys(start, stop, limit, reverse)
             onward = _onward(found[-1], reverse) if len(found) == limit else None
             return self._shown(found), onward

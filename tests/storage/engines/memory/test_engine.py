@@ -189,6 +189,7 @@ class EngineMachine(RuleBasedStateMachine):
             expired = {k for k, (_, d) in model.items() if 0 < d <= now}
             assert set(due) <= expired
             assert space.expired_count(now) == len(expired)
+            assert space.may_have_expired(now) == bool(expired)
 
     @invariant()
     def matches_the_model(self) -> None:

@@ -147,6 +147,10 @@ class LsmSpace:
         """See contract.Space."""
         return self._weights.weigh(self.number, key)
 
+    def may_have_expired(self, now_ms: int) -> bool:
+        """See contract.Space."""
+        return self.volatile > 0
+
     def due(self, now_ms: int, limit: int) -> list[bytes]:
         """Up to `limit` keys of the active memtable past their deadlines.
 

@@ -416,6 +416,10 @@ class Space(Keyspace):
             self.map.put(key, entry._replace(value=live))
         return True
 
+    def may_have_expired(self, now_ms: int) -> bool:
+        """See contract.Space."""
+        return bool(self.map.due(now_ms, 1))
+
     def due(self, now_ms: int, limit: int) -> list[bytes]:
         """See contract.Space."""
         return self.map.due(now_ms, limit)
