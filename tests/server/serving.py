@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 from marram.foundation.env import Env, File, posix_env
 from marram.foundation.protocol.resp_client import ReplyParser
 from marram.server.app import Server
+from marram.server.commit import SHORT_NS
 from marram.server.config import OFF, ServerConfig
 from marram.server.process import _loop_factory
 from tests.polling import DEADLINE_S
@@ -74,6 +75,10 @@ class Running:
             return work(self.server)
 
         return asyncio.run_coroutine_threadsafe(there(), self._loop).result(DEADLINE_S)
+
+    def expect_slow_syncs(self) -> None:
+        """Make the disk count as slow. Otherwise the loop may sync, and a gate would stop it."""
+        self.server.store.group_commit.figures.recent_sync_ns = SHORT_NS
 
     def in_one_turn(self, requests: list[tuple[Client, bytes]]) -> None:
         """Send these bytes from the server's own thread, so that it finds all at once."""

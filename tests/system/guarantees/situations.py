@@ -303,6 +303,7 @@ def a_power_cut_during_a_sync(trial: Trial) -> None:
     server = _alone(trial)
     machine = server.server.env
     shutil.copytree(trial.folder / "server", trial.folder / "disk")
+    server.expect_slow_syncs()
     machine.close_gate()
     trial.begin_change()
     trial.call(wait=False)
@@ -316,6 +317,7 @@ def a_power_cut_during_a_sync(trial: Trial) -> None:
 def a_server_that_stops(trial: Trial) -> None:
     """The stop begins while the calls wait for a sync."""
     server = _alone(trial)
+    server.expect_slow_syncs()
     server.server.env.close_gate()
     trial.begin_change()
     trial.call(wait=False)

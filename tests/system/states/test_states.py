@@ -175,11 +175,16 @@ def test_on_a_slow_disk_keys_are_read_and_writes_wait(
     env = GatedEnv()
     put = next(call for call in CALLS if call.name == "Handle.put")
     reads = [call for call in CALLS if call.effect in (NONE, READS)]
-    with opened(kind, data, env=env) as db:
+    with ExitStack() as stack:
+        if kind == SERVER:
+            running, db = stack.enter_context(served(data, env))
+        else:
+            db = stack.enter_context(opened(kind, data, env=env))
         trial = Trial(db)
         if kind == SERVER:  # for a client that is alone, the event loop itself syncs
             with marram.connect(db.target.url) as other:
                 other.get(b"key")
+            running.expect_slow_syncs()
         env.close_gate()
         try:
             trial.ready([put])
