@@ -29,10 +29,9 @@ reply that waits, or would wait, for an uncommitted position becomes an "outcome
 
 Which thread syncs: batches that arrive while a group is being written share the next group. Syncing
 on the loop avoids two thread switches, and all requests that arrive meanwhile form one large group.
-But it blocks all clients. So the loop syncs only if all active clients wait for the sync anyway.
-That is so if only one client is active. It is also so if all clients only write, provided that
-recent syncs took less than SHORT_NS. A server without replicas also lets its readers wait, while
-recent syncs took less than BRIEF_NS. Otherwise the sync thread does it. That thread also writes
+But it blocks all clients. So the loop syncs in only three cases: one client is active; all clients
+only write, and recent syncs took less than SHORT_NS; or recent syncs took less than BRIEF_NS, and
+no replica or change feed is connected. Otherwise the sync thread does it. That thread also writes
 every group over _LARGE_GROUP_BYTES, whether or not it is synced.
 
 The loop never syncs on a replica, nor while commits wait for other nodes. It has to exchange acks
