@@ -72,7 +72,12 @@ class Group(Nodes):
         """As the leader tells it; {"healthy": False} where nobody leads."""
         for name in NAMES:
             with contextlib.suppress(OSError, EOFError):
-                found = json.loads(self.ask(name, b"CLUSTER", b"STATUS"))
+                reply = self.ask(name, b"CLUSTER", b"STATUS")
+                # A node that installs a full copy is no leader, and tells no status.
+                if isinstance(reply, Exception) and "LOADING" in str(reply):
+                    continue
+                assert isinstance(reply, bytes), reply
+                found = json.loads(reply)
                 if any(
                     m["role"] == "leader" and m["lag"] == 0 for m in found["groups"][0]["members"]
                 ):
