@@ -22,7 +22,8 @@ _FLOAT: Final = re.compile(
 _HEX: Final = re.compile(rb"[+-]?0x[0-9a-f]*\.?[0-9a-f]*(p[+-]?[0-9]+)?", re.IGNORECASE)
 _ENDLESS: Final = {b"-inf": float("-inf"), b"+inf": float("inf")}
 _ZERO: Final = re.compile(rb"[^1-9]*(e.*)?", re.IGNORECASE)
-_EXACT: Final = 19  # a 64-bit integer may not hold a number of this many digits
+# A 64-bit integer may not hold a number of this many digits.
+_EXACT: Final = 19
 _NO_RANGE: Final = "ERR min or max is not a float"
 _NO_WORDS: Final = "ERR min or max not valid string range item"
 

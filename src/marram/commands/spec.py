@@ -349,7 +349,8 @@ def integer(text: bytes, error: str = NOT_AN_INTEGER) -> int:
 
 def parse_cursor(text: bytes) -> int:
     """Parse a scan's cursor like C's strtoul, with nothing left over. Raises CommandError."""
-    if text in (b"0", b""):  # Redis accepts an empty cursor as 0
+    # Redis accepts an empty cursor as 0.
+    if text in (b"0", b""):
         return 0
     if _CURSOR.fullmatch(text) is None or abs(number := int(text)) >= 2**64:
         raise CommandError("ERR invalid cursor")

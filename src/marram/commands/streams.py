@@ -70,7 +70,8 @@ _NOT_IN_XREADGROUP: Final = (
     "this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would "
     "just return an empty result set."
 )
-_NO_IDS: Final = Ids()  # the pending entries of a consumer that does not exist
+# These are the pending entries of a consumer that does not exist.
+_NO_IDS: Final = Ids()
 _GROUP_DELETED: Final = "NOGROUP the consumer group this client was blocked on no longer exists"
 
 

@@ -47,7 +47,8 @@ NO_ID: Final = bytes(ID_BYTES)
 LAST_ID: Final = b"\xff" * ID_BYTES
 COUNT_MAX: Final = 2**63 - 1
 """Counts of entries and of deliveries stop here, at the greatest integer that a reply can hold."""
-_NAME: Final = -1  # the size of a name, which may have any length
+# This stands for the size of a name, which may have any length.
+_NAME: Final = -1
 _ITEM_SIZES: Final = {
     TRIM: (NUMBER_BYTES,),
     SET_LAST: (ID_BYTES, NUMBER_BYTES, ID_BYTES),
@@ -258,7 +259,8 @@ class Stream(Entries):
 
     def __init__(self, since: int) -> None:
         super().__init__(since)
-        self._size = _SET_LAST_BYTES  # the encoded size, without the entries
+        # This is the encoded size, without the entries.
+        self._size = _SET_LAST_BYTES
         self.last = self.most_deleted = NO_ID
         self.added: int = 0
         self.groups: dict[bytes, Group] = {}

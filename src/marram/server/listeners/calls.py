@@ -115,7 +115,8 @@ class Call:
         self._is_ended = False
         self._awaited: asyncio.Future[Reply] | None = None  # the reply of a deferred command
         self._forwarding: Forwarding | None = None
-        self._forwarded_at = ""  # the position that a leader has reported
+        # This is the position that a leader has reported.
+        self._forwarded_at = ""
         self._work: asyncio.Task[object] | None = None  # what at_leaders() waits for
         self._next_look: asyncio.TimerHandle | None = None
 

@@ -158,7 +158,8 @@ class Pushes:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._due: list[Connection] = []  # while there are any, _flush() is scheduled
+        # While this list has connections, _flush() is scheduled.
+        self._due: list[Connection] = []
         # These are the last message, and its bytes in each version of RESP that was asked for.
         self._message: Reply = None
         self._wire_2 = self._wire_3 = b""

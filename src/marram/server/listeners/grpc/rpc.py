@@ -123,7 +123,8 @@ class Rpc(Stream):
         self._is_long = False  # the request needs room
         self._handler: Coroutine[Any, None, Message | None] | None = None  # while it runs
         self._awaited: asyncio.Future[object] | None = None  # what the handler waits for
-        self._must_cancel = False  # the handler's next step raises CancelledError
+        # If this is set, the handler's next step raises CancelledError.
+        self._must_cancel = False
         self._timer: asyncio.TimerHandle | None = None
         self._more: asyncio.Future[None] | None = None  # what receive() waits for
 
@@ -361,7 +362,8 @@ class RunningRpcs:
         # These two ordered sets hold the calls without a login, the oldest first.
         self._anonymous: OrderedDict[Rpc, None] = OrderedDict()
         self._anonymous_reflections: OrderedDict[Rpc, None] = OrderedDict()
-        self._waiting: deque[Rpc] = deque()  # calls that are ready, and have not begun
+        # These calls are ready, and have not begun.
+        self._waiting: deque[Rpc] = deque()
         self._will_begin = False  # _begin_some() is scheduled
 
     def admit(self, rpc: Rpc, request: wire.Request) -> None:
