@@ -315,6 +315,10 @@ def _sliced(
         yield kind, read(decoder, min(count - start, SLICE_ELEMENTS))
 
 
+def _singles(decoder: Decoder, count: int) -> list[bytes]:
+    return decoder.strings(count)
+
+
 def _pairs(decoder: Decoder, count: int) -> list[bytes]:
     return decoder.strings(2 * count)
 
@@ -506,11 +510,11 @@ def _template_hash(decoder: Decoder, *, is_packed: bool, is_shared: bool) -> lis
 # -- types that marram does not have ---------------------------------------------------------------
 
 _MODULE_PARTS: Final[dict[int, Callable[[Decoder], object]]] = {
-    1: Decoder.length,
-    2: Decoder.length,
+    1: lambda decoder: decoder.length(),
+    2: lambda decoder: decoder.length(),
     3: lambda decoder: decoder.take(4),
     4: lambda decoder: decoder.take(8),
-    5: Decoder.string,
+    5: lambda decoder: decoder.string(),
 }
 
 
@@ -569,8 +573,8 @@ The reader of a string returns its bytes, and that of a collection the ops that 
 
 _FORMS: Final[dict[int, _Form]] = {
     0: (TYPE_STRING, lambda r: r.string()),
-    1: (LIST, partial(_sliced, PUSH_TAIL, Decoder.strings)),
-    2: (SET, partial(_sliced, ADD, Decoder.strings)),
+    1: (LIST, partial(_sliced, PUSH_TAIL, _singles)),
+    2: (SET, partial(_sliced, ADD, _singles)),
     3: (SORTED_SET, _with_texts),
     4: (HASH, partial(_sliced, ADD, _pairs)),
     5: (SORTED_SET, partial(_sliced, ADD, _with_doubles)),
@@ -602,7 +606,7 @@ _REDIS_FORMS: Final[dict[int, _Form]] = {
     # two forms are skipped.
     34: ("set with expiring members", lambda r: (r.take(8), r.string())),
     35: ("set with expiring members", _skip_timed_members),
-    36: ("rate limiter", Decoder.length),
+    36: ("rate limiter", lambda r: r.length()),
 }
 _VALKEY_FORMS: Final[dict[int, _Form]] = {
     **_FORMS,
