@@ -10,7 +10,7 @@ from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import cached_property
 from threading import Lock
-from typing import Annotated, Any, Literal, TypedDict
+from typing import Annotated, Any, Generic, Literal, TypedDict, TypeVar
 from uuid import UUID
 
 import attrs
@@ -24,6 +24,7 @@ from marram.api.codecs.values import value_codec
 from tests.each import for_each
 
 DAY = date(2026, 1, 2)
+T = TypeVar("T")
 
 
 class Clock:
@@ -92,6 +93,50 @@ class StampedModel(BaseModel):
 
     def model_post_init(self, _):
         stamp(self)
+
+
+class StampedAndValidated(StampedModel):
+    name: str = "ada"
+
+    @pydantic.field_validator("name")
+    @classmethod
+    def strip(cls, name):
+        return name.strip()
+
+
+class StampedByValidator(BaseModel):
+    created: date | None = None
+
+    @pydantic.model_validator(mode="after")
+    def set_day(self):
+        stamp(self)
+        return self
+
+
+@pydantic.dataclasses.dataclass
+class StampedByFieldValidator:
+    created: date = DAY
+
+    @pydantic.field_validator("created", mode="before")
+    @classmethod
+    def set_day(cls, _):
+        return Clock.today()
+
+
+class StampedByAnnotation(BaseModel):
+    created: Annotated[date, pydantic.AfterValidator(lambda _: Clock.today())] = DAY
+
+
+class StampedGeneric(msgspec.Struct, Generic[T]):
+    item: T | None = None
+    created: date | None = None
+    __post_init__ = stamp
+
+
+STAMPED = [
+    *(Stamped, FrozenStamped, StampedLater, StampedStruct, StampedModel, StampedAndValidated),
+    *(StampedByValidator, StampedByFieldValidator, StampedByAnnotation, StampedGeneric),
+]
 
 
 @attrs.define
@@ -181,7 +226,7 @@ DATA = [
 def healthy():
     """Return objects that programs store all the time, which their own class must accept."""
     return [
-        *(kind() for kind in (Stamped, FrozenStamped, StampedLater, StampedStruct, StampedModel)),
+        *(kind() for kind in STAMPED),
         Ticket(),
         assigned(Ticket(), state="paid", notes=["called"]),
         assigned(used(Order(3)), _cache={"a": 1}),
@@ -298,7 +343,7 @@ def test_the_objects_of_healthy_programs_are_stored(tmp_path):
                 assert is_stored(db, through_dict, holder, holder(x=[value])), holder
 
 
-@for_each([Stamped, FrozenStamped, StampedLater, StampedStruct, StampedModel, Ticket])
+@for_each([*STAMPED, Ticket])
 def test_a_date_of_creation_outlasts_later_reads_scans_and_writes(kind):
     for codec in (value_codec(kind), marram.PlainCodec([kind])):
         Clock.day = DAY
@@ -307,6 +352,28 @@ def test_a_date_of_creation_outlasts_later_reads_scans_and_writes(kind):
         assert codec.encode(codec.decode(data)) == data
         many = getattr(codec, "decode_many", lambda _: [])
         assert {each.created for each in (codec.decode(data), *many([data]))} == {DAY}
+
+
+def test_a_validator_that_reads_no_clock_still_corrects_and_guards_a_day():
+    class Stay(BaseModel):
+        start: date
+        end: date | None = None
+
+        @pydantic.model_validator(mode="after")
+        def set_end(self):
+            self.end = self.start + timedelta(1)
+            return self
+
+    codec = value_codec(Stay)
+    assert codec.decode(b'{"start":"2026-01-01","end":"2026-01-09"}').end == DAY
+    with pytest.raises(ValueError, match=r"Stay\.end"):
+        codec.encode(assigned(Stay(start=DAY), start=date(2026, 3, 1)))
+
+
+def test_a_validator_still_reads_what_is_stored_in_place_of_a_day():
+    codec = value_codec(StampedByFieldValidator)
+    for stored in ("null", '"1 May"'):
+        assert codec.decode(b'{"created":%b}' % stored.encode()).created == DAY
 
 
 def test_a_derived_field_is_not_stored_so_it_follows_its_formula():

@@ -131,7 +131,8 @@ def state_fields(kind: Any) -> tuple[str, ...]:
     """
     if not (unread := unread_fields(kind)) or not runs_own_code(kind):
         return unread
-    functions, types = _constructor_of(kind), field_types(kind)
+    functions = _with_helpers(kind, [initializer_of(kind), kind.__init__])
+    types = field_types(kind)
     named, from_clock = set().union(*map(_names_in, functions)), _from_clock(functions, unread)
 
     def is_state(field: dataclasses.Field[object]) -> bool:
@@ -144,10 +145,17 @@ def state_fields(kind: Any) -> tuple[str, ...]:
     return tuple(n for n in unread if n not in fields_with_setter(kind) and is_state(fields[n]))
 
 
-def _constructor_of(kind: Any) -> list[FunctionType]:
-    """Return a class's own constructor, and the methods and the module's functions it names."""
+def names_clock(kind: type, methods: Iterable[object]) -> bool:
+    """Return whether these methods of a class, or their helpers, name now(), today() or similar."""
+    functions = [getattr(each, "__func__", each) for each in methods]
+    functions += _with_helpers(kind, functions)
+    return any(_CLOCKS & _names_in(each) for each in functions if isinstance(each, FunctionType))
+
+
+def _with_helpers(kind: type, methods: Iterable[object]) -> list[FunctionType]:
+    """Return a class's handwritten `methods`, and the methods and module's functions they name."""
     found: list[FunctionType] = []
-    pending = [initializer_of(kind), kind.__init__]
+    pending = list(methods)
     for each in pending:
         if not isinstance(each, FunctionType) or each in found:
             continue

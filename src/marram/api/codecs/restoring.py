@@ -4,7 +4,9 @@ Rule stored-fields-win: an object has the fields that were stored, whatever its 
 assigns to them. Otherwise a date of creation would become the date of each read. pydantic also
 ignores a dataclass's stored fields with init=False.
 
-Validators are how a model reads its data, so a class that has some is left as it was decoded.
+Validators are how a model reads its data, so a class that has some is left as it was decoded. The
+exception is a day that the class may take from the clock. The check of a write refuses a time that
+changes at each read, but a day changes only after that check.
 
 Not here: the same rule for marram's own decoders (shapes.py, plain_classes.py).
 Threading: pure functions.
@@ -15,6 +17,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Set
 from dataclasses import MISSING, fields, is_dataclass
+from datetime import date
 from functools import lru_cache, partial
 from importlib import import_module
 from typing import Any, Final, NamedTuple
@@ -25,6 +28,7 @@ from marram.api.codecs.declared import (
     fields_with_setter,
     initializer_of,
     is_model,
+    names_clock,
     state_fields,
     stored_fields,
 )
@@ -117,18 +121,36 @@ def _replace_field_object(value: object, name: str, parts: dict[str, Any]) -> No
 @lru_cache(256)
 def _replaceable_fields(kind: Any) -> dict[str, object]:
     """Return the type of each field that may differ from the stored one after decoding."""
-    # The annotations of a generic class do not say which types its fields have here.
-    if (stored := stored_fields(kind)) is None or vars(kind).get("__parameters__"):
+    if (stored := stored_fields(kind)) is None:
         return {}
-    decorators = getattr(kind, "__pydantic_decorators__", None)
-    if any(getattr(decorators, each, None) for each in _DECORATORS):
-        return {}
+    days = _days_from_clock(kind, stored)
+    # The annotations of a generic class do not say which types its other fields have here.
+    if _decorated(kind) or vars(kind).get("__parameters__"):
+        return days
     names = {*state_fields(kind), *(stored if initializer_of(kind) else ())}
     if is_model(kind):
         types = {name: field.rebuild_annotation() for name, field in kind.model_fields.items()}
     else:
         types = field_types(kind, include_extras=True) if names else {}
-    return {name: types[name] for name in (names & types.keys()) - fields_with_setter(kind)}
+    return days | {name: types[name] for name in (names & types.keys()) - fields_with_setter(kind)}
+
+
+def _days_from_clock(kind: type, stored: tuple[str, ...]) -> dict[str, object]:
+    """Return a class's fields of the type date, if its code may set them from the clock."""
+    infos = getattr(kind, "__pydantic_fields__", {}).values()
+    validators = [*_decorated(kind), *(each for info in infos for each in info.metadata)]
+    functions = [getattr(each, "func", None) for each in validators]
+    if not (initializer_of(kind) or names_clock(kind, functions)):
+        return {}
+    types, names = field_types(kind), set(stored) - fields_with_setter(kind)
+    # Only a stored day decodes as `date`, so a validator still replaces a null or another format.
+    return {name: date for name in names if types.get(name) in (date, date | None)}
+
+
+def _decorated(kind: type) -> list[object]:
+    """Return pydantic's records of the methods that are validators or serializers of a class."""
+    decorators = getattr(kind, "__pydantic_decorators__", None)
+    return [each for name in _DECORATORS for each in getattr(decorators, name, {}).values()]
 
 
 def assign(value: object, name: str, field: object) -> None:
