@@ -8,20 +8,29 @@ import shutil
 import subprocess
 import sys
 from collections.abc import AsyncIterator
+from contextlib import closing
+from dataclasses import dataclass
+from datetime import date
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import pytest
 
 pytest.importorskip("langgraph.checkpoint.conformance")
 
+from langchain_core.messages import HumanMessage
 from langgraph.checkpoint.base import empty_checkpoint
 from langgraph.checkpoint.conformance import checkpointer_test, validate
+from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 from upstream import sources
 
 import marram
 from marram.adapters.langgraph import MarramSaver
 from tests.depth import DEPTH
+
+HAS_STRICT_MODE = find_spec("langgraph.checkpoint.serde.event_hooks") is not None
 
 
 class Threads(MarramSaver):
@@ -126,3 +135,57 @@ async def test_no_checkpoint_is_written_to_a_store_that_evicts(tmp_path: Path) -
     assert saver.get_tuple(config) is await saver.aget_tuple(config) is None
     saver.close()
     await saver.aclose()
+
+
+@dataclass
+class Plan:
+    steps: int
+
+    def __post_init__(self) -> None:
+        created_plans.append(self.steps)
+
+
+created_plans: list[int] = []
+
+
+def saved(saver: MarramSaver, value: object) -> Any:
+    """Store a checkpoint whose only channel has this value, and return its config."""
+    config: Any = {"configurable": {"thread_id": uuid4().hex, "checkpoint_ns": ""}}
+    checkpoint = empty_checkpoint()
+    checkpoint["channel_values"], checkpoint["channel_versions"] = {"x": value}, {"x": "1"}
+    return saver.put(config, checkpoint, {}, {"x": "1"})
+
+
+def loaded(saver: MarramSaver, config: Any) -> object:
+    return saver.get_tuple(config).checkpoint["channel_values"]["x"]
+
+
+@pytest.mark.skipif(not HAS_STRICT_MODE, reason="this LangGraph has no strict mode")
+async def test_a_server_cannot_name_a_class_that_the_program_has_not_allowed(server_url):
+    safe, own = [HumanMessage("hello"), date(2026, 1, 2), {1}], {"plans": [Plan(3)]}
+    with closing(MarramSaver(server_url)) as saver:
+        assert loaded(saver, saved(saver, safe)) == safe
+        config = saved(saver, own)
+        created_plans.clear()
+        with pytest.raises(marram.WrongType, match=r"'Plan'.*allowed_msgpack_modules"):
+            loaded(saver, config)
+        with pytest.raises(marram.WrongType):
+            await saver.aget_tuple(config)
+        await saver.aclose()
+    assert not created_plans
+    listed = JsonPlusSerializer(allowed_msgpack_modules=[Plan])
+    for serde in (listed, JsonPlusSerializer()):
+        with closing(MarramSaver(server_url, serde=serde)) as saver:
+            assert loaded(saver, config) == own
+
+
+def test_without_a_strict_mode_a_url_needs_a_serde(server_url, monkeypatch):
+    monkeypatch.setitem(sys.modules, "marram.adapters._strict_serde", None)
+    with pytest.raises(marram.Unsupported, match="serde="):
+        MarramSaver(server_url)
+    MarramSaver(server_url, serde=JsonPlusSerializer()).close()
+
+
+def test_a_directory_keeps_the_serde_of_langgraph(place):
+    with closing(MarramSaver(place)) as saver:
+        assert loaded(saver, saved(saver, Plan(3))) == Plan(3)

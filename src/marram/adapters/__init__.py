@@ -3,6 +3,7 @@
     location.py         what they share: a directory or a server, opened on first use
     _shares.py          the handles of a process's locations, and when they are closed
     _pickles.py         signed pickles and plain data, for the caches at a URL
+    _strict_serde.py    the classes that LangGraph's checkpoints may name at a URL
     django.py           Django's cache
     django_tasks.py     Django's tasks
     docket.py           Docket's backend for marram:///directory

@@ -7,7 +7,7 @@
 
 The parts of a key are quoted as in URLs. The saver's serde encodes the values. LangGraph's default
 serde calls any class or function that a value names, so write access to the store allows running
-code. Its strict mode is not the default here, because it returns the program's own models as dicts.
+code. At a URL, the default is therefore a serde that refuses unlisted classes (_strict_serde.py).
 
 * A checkpoint and its new values are written in one batch, so neither exists without the other.
   It is deleted in one batch too, with its writes and the values that no other checkpoint has.
@@ -40,6 +40,7 @@ from langgraph.checkpoint.base import (
 )
 from langgraph.checkpoint.base.id import uuid6
 
+import marram
 from marram.adapters.location import AsyncLocation, Location, Place
 
 PREFIX = "langgraph/"
@@ -65,7 +66,13 @@ class MarramSaver(BaseCheckpointSaver[str]):
     def __init__(
         self, place: Place, *, serde: SerializerProtocol | None = None, **options: Any
     ) -> None:
-        """place: a directory, or marram://host:port. options: those of marram.open()."""
+        """place: a directory, or marram://host:port. options: those of marram.open().
+
+        serde: at a URL, the default reads only LangGraph's safe classes, such as messages, and
+        raises WrongType for others. Raises Unsupported if LangGraph is too old for that default.
+        """
+        if serde is None and self.serde is BaseCheckpointSaver.serde and "://" in str(place):
+            serde = _serde_for_server()
         super().__init__(serde=serde)
         self._now = _Blocking(Location(place, PREFIX, _holds="checkpoints", **options))
         self._later = _Awaited(AsyncLocation(place, PREFIX, _holds="checkpoints", **options))
@@ -398,3 +405,15 @@ def _finished(step: Any) -> Any:
     except StopIteration as end:
         return end.value
     raise AssertionError("a step over a blocking handle never waits")
+
+
+def _serde_for_server() -> SerializerProtocol:
+    try:
+        from marram.adapters._strict_serde import StrictSerde
+    except ModuleNotFoundError:
+        raise marram.Unsupported(
+            "this langgraph-checkpoint calls any function that a checkpoint on the server names: "
+            "upgrade it to 4.0.1 or newer. If you trust every client of the server, you can pass "
+            "serde=JsonPlusSerializer() instead"
+        ) from None
+    return StrictSerde(allowed_msgpack_modules=None)
