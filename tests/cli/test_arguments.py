@@ -34,7 +34,7 @@ def test_each_command_takes_the_key_that_scan_prints(cli):
     cli.ok("put", key, '"se nt"')
     for bound in ("--prefix", "--start"):
         assert cli.ok("scan", "--keys", bound, key) == f"{key}\n"
-    assert cli.ok("dump", "--prefix", key).count("\n") == 1
+    assert cli.ok("dump", "--prefix", key).count("}\n") == 1
     assert cli.ok("scan", "--stop", key) == ""
     with marram.open("data") as db:
         assert dict(db.typed(int, "auto", prefix="orders/")) == {3: "se nt"}

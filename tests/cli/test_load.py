@@ -9,6 +9,7 @@ import os
 import shlex
 import sys
 import tracemalloc
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -137,9 +138,35 @@ def test_a_quote_in_the_header_swallows_no_rows(cli):
 
 
 def test_a_cell_that_may_have_swallowed_rows_is_noted(cli):
-    for table in (b'id,a\n1,"x\n2,y"\n3,"x\n4,y"\n', b'id\ta\tb\n1\t"x\ty\n2\tz"\n3\t\t\n'):
-        done = cli("load", "--key", "id", "--dir", "data", "--pad-rows", stdin=table)
-        assert done.text == "OK (2 records)\n" and "lines 2 to 3 are one row" in done.error
+    done = cli("load", "--key", "id", "--dir", "data", stdin=b'id,a\n1,"x\n2,y"\n3,"x\n4,y"\n')
+    assert done.text == "OK (2 records)\n" and "lines 2 to 3 are one row" in done.error
+
+
+@pytest.mark.parametrize("delimiter", [b"\t", b"|"])
+def test_quotes_that_may_be_ordinary_characters_swallow_no_short_rows(cli, delimiter):
+    table = b'id,a,b\n1,"x,y\n2,z"\n3,,\n'.replace(b",", delimiter)
+    load = partial(cli, "load", "--key", "id", "--pad-rows", stdin=table)
+    done = load()
+    assert (done.code, os.listdir()) == (1, [])
+    assert "lines 2 to 3 are one row" in done.error and "Give --quotes" in done.error
+    assert (load("--quotes").text, load("--no-quotes").text) == (
+        "OK (2 records)\n",
+        "OK (3 records)\n",
+    )
+
+
+@pytest.mark.parametrize("rows", [b"a,1\nb,2\nTotal,3\n,\n", b"Total,3\na,1\nb,2\n"])
+def test_a_row_of_totals_is_loaded_only_on_request(cli, rows):
+    done = cli("load", "--key", "id", stdin=b"id,n\n" + rows)
+    assert (done.code, os.listdir()) == (1, [])
+    assert "row of totals" in done.error and "--one-header" in done.error
+    cli.ok("load", "--key", "id", "--one-header", stdin=b"id,n\n" + rows)
+    assert list(stored()) == ["Total", "a", "b"]
+
+
+def test_the_word_total_among_other_keys_is_a_key(cli):
+    cli.ok("load", "--key", "word", stdin=b"word,n\ntoss,1\ntotal,9\ntotals,2\ntouch,4\n")
+    assert list(stored()) == ["toss", "total", "totals", "touch"]
 
 
 def test_quotes_that_may_be_ordinary_characters_join_no_cells(cli):
@@ -244,12 +271,22 @@ def test_the_records_of_a_long_object_are_found_wherever_they_begin(cli):
 
 
 def test_a_long_object_with_two_places_for_records_is_refused(cli):
-    for more in ({"orders": [{"id": 1}]}, {"id": 1}):
+    admins = {"admins": {"ada": {"id": 1}}}
+    for more in ({"orders": [{"id": 1}]}, admins, {"staff": {"n": 1, **admins}}, {"id": 1}):
         data = json.dumps({"users": LONG, **more}).encode()
         done = cli("load", "--key", "id", stdin=data)
         assert (done.code, "--in users" in done.error, os.listdir()) == (1, True, [])
     assert "--in ." in done.error
     assert cli.ok("load", "--key", "id", "--in", ".", stdin=data) == "OK (1 records)\n"
+
+
+def test_objects_around_or_beside_the_records_are_no_second_place(cli):
+    for data in (
+        {"n": 1, "data": {"user": {"id": 9, "posts": [ADA, BOB]}}},
+        {"users": [ADA, BOB], "owner": {"id": 9}, "links": {"next": {"href": "/2"}}},
+    ):
+        assert cli("load", "--key", "id", stdin=json.dumps(data).encode()).code == 0
+        assert stored() == USERS
 
 
 def test_the_key_may_be_a_dotted_path(cli):
@@ -276,6 +313,24 @@ def test_an_unfinished_dump_changes_nothing(cli):
     for data in (cut, gzip.compress(cut), cut.decode().encode("utf-16"), b"{"):
         for done in load_both_ways(cli, data):
             assert (done.code, "dump is unfinished" in done.error, os.listdir()) == (1, True, [])
+
+
+def test_the_empty_output_of_a_program_that_has_failed_is_no_dump(cli):
+    from_file, from_pipe = load_both_ways(cli, b"")
+    for done in (from_pipe, *load_both_ways(cli, gzip.compress(b""))):
+        assert (done.code, "input is empty" in done.error) == (1, True)
+    # This file is what 0.10.0 wrote for an empty store.
+    assert (from_file.text, os.listdir()) == ("OK (0 records)\n", ["file"])
+
+
+def test_the_dump_of_an_empty_store_loads_by_every_way(cli):
+    marram.open("data").close()
+    dumps = [cli("dump", "--dir", "data").out]
+    for name in ("dump", "dump.gz"):
+        cli.ok("dump", name, "--dir", "data")
+        dumps.append(Path(name).read_bytes())
+    for data in dumps:
+        assert {done.text for done in load_both_ways(cli, data)} == {"OK (0 records)\n"}
 
 
 def test_a_pipe_that_is_no_dump_is_refused_without_a_copy(cli, monkeypatch):
@@ -312,7 +367,6 @@ def test_json_is_stored_with_its_digits(cli):
 
 def test_assumptions_about_a_file_are_reported(cli):
     notes = {
-        b"ID,n\n1,2\nTotal,2": "line 3 looks like a row of totals",
         f"Title\n{TABLE}".encode(): "the header is on line 2",
         f'{{"a": {ARRAY}, "b": [{{}}]}}'.encode(): "the objects in 'b' are not loaded",
     }

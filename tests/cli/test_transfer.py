@@ -104,7 +104,7 @@ def test_one_keyspace_can_be_dumped_alone(cli, store, tmp_path):
         address = address_of(running)
         cli.ok("load", "--connect", address, stdin=cli("dump", "--dir", store).out)
         assert cli.ok("dump", "--connect", address, "-n", "9").splitlines() == [line]
-        assert cli.ok("dump", "--connect", address, "-n", "10") == ""
+        assert cli.ok("dump", "--connect", address, "-n", "10") == "\n"
 
 
 @pytest.mark.slow
@@ -270,7 +270,7 @@ def test_a_redirected_dump_is_unfinished_before_its_store_opens(tmp_path, monkey
         monkeypatch.setattr("sys.stdout", SimpleNamespace(buffer=file))
         transfer._write_to_stdout(pieces())
         file.write(b"after\n")
-    assert path.read_bytes() == b"before\n%bafter\n" % lines
+    assert path.read_bytes() == b"before\n%bafter\n" % (lines or b"\n")
 
 
 @pytest.mark.parametrize("command", ["load", "import"])

@@ -829,7 +829,7 @@ def test_a_store_moves_there_and_back_with_its_deadlines(run, url, tmp_path):
 
 
 def test_an_empty_store_has_an_empty_dump(run, url):
-    assert not run("dump", "--connect", url)
+    assert not run("dump", "--connect", url).strip()
 
 
 def test_a_collection_is_reported_and_not_dropped_silently(run, url, db, tmp_path):

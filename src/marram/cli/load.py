@@ -173,7 +173,7 @@ def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str | 
 @click.option(
     "--one-header/--many-headers",
     default=None,
-    help="Whether a later row with names of columns is data or a header [stop if in doubt].",
+    help="Whether all rows below the header are data, or some are headers [stop if in doubt].",
 )
 @click.option(
     "-n",
@@ -264,7 +264,7 @@ def load(
 class _Input:
     """The text to load, in UTF-8. A gzip file is checked at once. Raises InvalidArgument.
 
-    head: the text's beginning.
+    head: the text's beginning. is_plain_file: the input is neither a pipe nor gzipped.
     """
 
     def __init__(
@@ -276,6 +276,7 @@ class _Input:
         self._end = b"" if self._origin is None else _last_piece(source)
         pieces = _pieces(source, on_progress)
         first = next(pieces)
+        self.is_plain_file = self._origin is not None and not first.startswith(GZIP)
         self._unread: BinaryIO | None = None
         if first.startswith(GZIP):
             if self._origin is None:
@@ -435,6 +436,12 @@ def _load_records(
 def _load_dump(text: _Input, open_sink: Callable[[], Sink], report: _Report) -> None:
     """Raises InvalidArgument for a bad line, and NeedsOptions if that is the first one."""
     head = text.head
+    # Up to 0.10.0, the dump of an empty store was an empty file.
+    if not head and not text.is_plain_file:
+        raise InvalidArgument(
+            "the input is empty, so the command that wrote it has probably failed; nothing was "
+            "loaded. The dump of an empty store must be one empty line"
+        )
     try:
         # Reject JSON that is not a dump early. A large file may be a single line, which read_rows()
         # would read to its end.

@@ -4,6 +4,7 @@ A dump is one snapshot of all keyspaces; in a cluster, one of each shard.
 
 An unfinished dump can't be mistaken for a whole one. A file is named FILE.part until it is
 complete. Standard output ends in the middle of a line until then, and `load` refuses such a line.
+The dump of an empty store is one empty line, which tells it from a command that has never run.
 
 Not here: the line format (storage/interchange/dump.py), and the way back (load.py).
 Threading: the main thread, which also reports the progress.
@@ -57,6 +58,7 @@ _OTHER_FORMATS = (
     *(".bz2", ".xz", ".zst", ".lz4", ".zip", ".7z", ".tar", ".tgz"),
 )
 _GZIP_LEVEL = 6  # the gzip program's default; Python's is several times slower
+_EMPTY_DUMP = b"\n"
 _FILE_MODE = 0o600
 _SLICE_ROWS = 1000
 _PIPE_BYTES = getattr(select, "PIPE_BUF", 4096)  # a pipe takes such a write whole or not at all
@@ -91,6 +93,7 @@ def dump(location: Location, only: int | None, prefix: str, file: str) -> None:
         target = stack.enter_context(_new_file(file))
         if name.endswith(".gz"):
             target = stack.enter_context(_gzipped(target))
+        target.write(next(lines, _EMPTY_DUMP))
         target.writelines(lines)
     if name.removesuffix(".gz").endswith(_OTHER_FORMATS):
         click.echo(f"Note: {file} has JSON Lines, the only format that dump writes", err=True)
@@ -245,8 +248,8 @@ def _copy_of_each(server: PooledDB, prefix: bytes, used: set[int]) -> Iterator[E
 def _write_to_stdout(pieces: Iterable[bytes]) -> None:
     """Write pieces of whole lines. Until the last write, the output ends within a line.
 
-    So the output of a dump that fails or is killed does not load, even if a pipe was full. Only a
-    pipe stays empty after a kill before the first key, because an empty store must leave it empty.
+    So the output of a dump that fails or is killed does not load, even if a pipe was full. A pipe
+    stays empty after a kill before the first key, and `load` refuses that too.
     """
     target = sys.stdout.buffer
 
@@ -271,14 +274,14 @@ def _write_to_stdout(pieces: Iterable[bytes]) -> None:
                 write(lines[at:stop])
                 at = stop
     except BaseException:
-        # Without any output, the dump would look like that of an empty store.
+        # Once it is saved in a file, an empty output would look like an empty store of 0.10.0.
         if not (held or is_begun or target.isatty()):
             with suppress(OSError):
                 write(b"{")
         raise
     if is_begun and not held:
         target.truncate(target.seek(-1, os.SEEK_CUR))
-    write(held)
+    write(held or _EMPTY_DUMP)
 
 
 @contextmanager

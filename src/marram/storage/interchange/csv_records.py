@@ -7,7 +7,8 @@ data may have that name too, so the file is refused if the text above the header
 of the table.
 
 Where a row has two readings, the parser does not choose. A row with too few cells may be cut off,
-so it is skipped. A row that may be another header stops the reading. Dialect decides both.
+so it is skipped. A row that may be another header, or a row of totals, stops the reading. Dialect
+decides each case.
 
 Not here: encodings (text_stream.py), and duplicates (records.py).
 Threading: one thread.
@@ -101,6 +102,37 @@ def csv_records(
     text: TextIO, head: str, key: str, report: Report, dialect: Dialect
 ) -> Iterator[Record]:
     """Yield the rows below the header. head: the beginning of `text`. Raises InvalidArgument."""
+    records = _records(text, head, key, report, dialect)
+    return records if dialect.has_one_header else _refusing_totals(records)
+
+
+def _refusing_totals(records: Iterator[Record]) -> Iterator[Record]:
+    """Yield the records. Raises InvalidArgument if the first or the last one may be the totals.
+
+    Between other rows, "total" is an ordinary key, as in a list of words.
+    """
+
+    def checked(record: Record) -> Record:
+        line, key, _ = record
+        if key.lower() in _TOTALS:
+            raise InvalidArgument(
+                f"line {line} may be a row of totals. Delete that line, or give --one-header to "
+                f"load it as {key!r}"
+            )
+        return record
+
+    for first in records:
+        # Stay one record behind, so that the last record is checked before it is written.
+        held = checked(first)
+        for record in records:
+            yield held
+            held = record
+        yield checked(held)
+
+
+def _records(
+    text: TextIO, head: str, key: str, report: Report, dialect: Dialect
+) -> Iterator[Record]:
     header, key = _header(head, key, dialect.quotes)
     if header.has_title:
         report.note(f"the header is on line {header.line}; the text above it is not loaded")
@@ -132,9 +164,7 @@ def csv_records(
             if any(map(str.strip, cells)):
                 report.skip(line, f"the column {key!r} is empty")
             continue
-        if found.lower() in _TOTALS:
-            report.note(f"line {line} looks like a row of totals, and is loaded as {found!r}")
-        elif (
+        if (
             may_repeat
             and (names_key or found.lower() in known)
             and ((names_key and found in names) or len(known & _lowered(cells)) > 1)
@@ -308,11 +338,14 @@ def _rows(
                         f"{_IF_ORDINARY}",
                         without_quotes,
                     )
-                if are_rows or (may_lack_quotes and header.delimiter in "".join(cells)):
+                if may_lack_quotes and header.delimiter in "".join(cells):
+                    raise InvalidArgument(
+                        f"{problem}. Give --quotes if that is right, or {_IF_ORDINARY}"
+                    )
+                if are_rows:
                     report.note(f"{problem}; if that is wrong, load again with --no-quotes")
-                    # Cells with line breaks are common in ordinary CSV, so report only the first
-                    # one there.
-                    is_in_doubt = may_lack_quotes
+                    # Cells with line breaks are common in ordinary CSV, so report only the first.
+                    is_in_doubt = False
             yield line, cells
             line = last + 1
     except csv.Error as error:

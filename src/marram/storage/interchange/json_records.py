@@ -195,9 +195,15 @@ def place_of_records(
         return None
     if _is_of_objects(first) and any(_text(_field(it, key)) is not None for it in first.values()):
         return ""
-    if len(paths) > 1:
+    # An object that has the key, but leads to the array, is only a wrapper.
+    places = paths + [
+        path
+        for path, record in _tables(first, _SAMPLE_DEPTH).items()
+        if paths and _has(record, key) and not paths[0].startswith(f"{path}.")
+    ]
+    if len(places) > 1:
         raise NeedsOptions(
-            f"there are records in {listed(paths)}: choose one", ["--key", key, "--in", paths[0]]
+            f"there are records in {listed(places)}: choose one", ["--key", key, "--in", paths[0]]
         )
     if paths:
         report.note(f"the records are taken from {listed(paths)}")
@@ -254,7 +260,7 @@ def _lists(value: dict[str, object], depth: int = _SAMPLE_DEPTH) -> dict[str, di
     return found
 
 
-def _tables(value: dict[str, object]) -> dict[str, dict[str, object]]:
+def _tables(value: dict[str, object], depth: int = 0) -> dict[str, dict[str, object]]:
     """Like _lists(), for the members that are objects of objects, as TinyDB's tables are."""
     found = {}
     for name, member in value.items():
@@ -262,6 +268,8 @@ def _tables(value: dict[str, object]) -> dict[str, dict[str, object]]:
             first = next(iter(member.values()), None)
             if isinstance(first, dict):
                 found[name] = first
+        if isinstance(member, dict) and depth:
+            found |= {f"{name}.{path}": each for path, each in _tables(member, depth - 1).items()}
     return found
 
 
