@@ -21,8 +21,10 @@ def cli(monkeypatch, capfdbinary, tmp_path):
 @pytest.mark.parametrize("end", [b"", b"QUIT\n"])
 def test_a_piped_shell_says_how_many_commands_failed(cli, end):
     done = cli("shell", stdin=b'PUT a x\nINCR a\n\n# a note\nGET "a\nGET a\n' + end)
-    assert (done.code, done.error) == (0, "2 of the commands failed")
-    assert cli("shell", stdin=b"GET a\n" + end).error == ""
+    assert (done.code, done.error) == (1, "2 of the commands failed")
+    assert cli.ok("shell", stdin=b"GET a\nGET b\n" + end).startswith("x\nError: key not found\n")
+    done = cli("shell", stdin=b"MULTI\nSET b 1\nINCR a\nEXEC\n" + end)
+    assert (done.code, done.error) == (1, "1 of the commands failed")
 
 
 def test_a_shell_adds_nothing_to_the_log_of_a_stopped_node(cli, tmp_path):

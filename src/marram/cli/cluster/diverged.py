@@ -41,6 +41,9 @@ from marram.foundation.env import Env, posix_env
 
 _ALL_KEYS = re.compile(r"diverged-\d+-0-\d+\.log\Z")
 _SHOWN_BYTES = 60
+# Clients change these rows of the internal keyspace. The server writes the other rows by itself.
+_SETTINGS = (b"users", b"functions")
+_CHANGED_SETTINGS = "changed settings"
 _KINDS = {
     PUT: "put",
     DELETE: "delete",
@@ -76,9 +79,9 @@ def diverged(
     the writes "may or may not be" in the leader's history, read the file before you replay it.
 
     --replay writes the keys whose whole value, or whose deletion, is in FILE. A change to part of a
-    value, such as HSET or APPEND, or to a range of keys, cannot be replayed: the command names
-    those, and fails after it has written the others. It leaves out what has expired. But it cannot
-    tell an eviction from a deletion, so use --missing for a cache.
+    value, such as HSET or APPEND, or to a range of keys, users or functions, cannot be replayed:
+    the command names those, and fails after it has written the others. It leaves out what has
+    expired. But it cannot tell an eviction from a deletion, so use --missing for a cache.
     """
     if name is None:
         _list(directory, as_json)
@@ -139,8 +142,8 @@ def _outcome(
 ) -> tuple[dict[_KeyId, Change], dict[str, SkippedKeys]]:
     """Return a PUT or DELETE for each key whose final state is known, and the skipped changes.
 
-    The server's internal keyspace, which holds its users for example, is left out. So are deletions
-    by expiry, which no client has asked for.
+    The server's own records and the deletions by expiry are left out without a report, because no
+    client has asked for them.
     """
     # None means that the key's final state depends on a value that the file lacks.
     known: dict[_KeyId, Change | None] = {}
@@ -148,6 +151,10 @@ def _outcome(
     for change in (change for _, changes in batches for change in changes):
         kind, keyspace, key, stop, number, has_expired = change
         before = known.get((keyspace, key))
+        if keyspace == OWN_KEYSPACE and key in _SETTINGS:
+            if (0, key) not in skipped[_CHANGED_SETTINGS].examples:
+                skipped[_CHANGED_SETTINGS].add(0, key)
+            continue
         if keyspace == OWN_KEYSPACE or (kind == DELETE and has_expired):
             continue
         if kind in (PUT, DELETE):
@@ -178,9 +185,10 @@ def _report(written: int, skipped: dict[str, SkippedKeys], as_json: bool) -> Non
         text = f"{written} keys were written"
         click.echo(text if skipped else f"OK ({text})")
     if skipped:
-        raise click.ClickException(
-            f"not replayed: {skipped_text(skipped.items())}; run it without --replay to list them"
-        )
+        advice = "run it without --replay to list them"
+        if _CHANGED_SETTINGS in skipped:
+            advice += ". Check ACL LIST and FUNCTION LIST at the server, and repeat lost changes"
+        raise click.ClickException(f"not replayed: {skipped_text(skipped.items())}; {advice}")
 
 
 def _replay(left: dict[_KeyId, Change], address: str, *, missing: bool) -> int:

@@ -4,7 +4,7 @@ Owns these three modes and their exit codes. Not here: running a line (session.p
 
     on a terminal   line editing (prompt.py); errors in red; exit code 0
     piped           one reply per line, with errors among the replies on stdout; their number
-                    on stderr; exit code 0
+                    on stderr; exit code 1 if there were any, other than for a missing key
     -c "COMMAND"    one command; an error goes to stderr and makes the exit code 1
 
 Threading: the main thread.
@@ -107,7 +107,7 @@ def shell(
     "a b\\n\\xff" or 'a b'. The value of PUT or SET may be JSON with spaces.
 
     Piped commands go on after an error. Standard error then says how many failed, and the exit code
-    is 0 all the same. With -c, a command that fails makes it 1.
+    is 1. A GET of a missing key counts as a failure only with -c.
     """
     from marram.cli.shell.backends import Embedded, Remote
 
@@ -126,10 +126,9 @@ def shell(
     try:
         if command is not None:
             return _run_one(backend, command, as_json=as_json)
-        if sys.stdin.isatty() and sys.stdout.isatty() and not as_json:
-            _run_interactive(backend, location.keyspace)
-        else:
-            _run_piped(backend, as_json=as_json)
+        if as_json or not (sys.stdin.isatty() and sys.stdout.isatty()):
+            return _run_piped(backend, as_json=as_json)
+        _run_interactive(backend, location.keyspace)
     finally:
         backend.close()
     return 0
@@ -140,7 +139,7 @@ def _run_one(backend: Backend, command: str, *, as_json: bool) -> int:
     return 0 if session.execute(command) else EXIT_FAILED
 
 
-def _run_piped(backend: Backend, *, as_json: bool) -> None:
+def _run_piped(backend: Backend, *, as_json: bool) -> int:
     session = Session(backend, PlainPrinter(as_json=as_json, errors_to_stderr=False))
     failed = 0
     for line in _piped_lines():
@@ -149,8 +148,10 @@ def _run_piped(backend: Backend, *, as_json: bool) -> None:
         if session.finished:
             click.echo(backend.goodbye)
             break
+    failed -= session.missing_keys
     if failed:
         click.echo(f"{failed} of the commands failed", err=True)
+    return EXIT_FAILED if failed else 0
 
 
 def _piped_lines() -> Iterator[str]:

@@ -90,6 +90,7 @@ class Session:
         self.finished: bool = False
         self.in_transaction: bool = False
         self.keyspace: int = 0
+        self.missing_keys: int = 0  # the GETs that have failed with NOT_FOUND
         self.seen: SeenKeys = SeenKeys()
         self._printer = printer
         self._confirm = confirm
@@ -263,10 +264,12 @@ class Session:
             return True
         if reply is None and name == "GET":
             self._printer.error(NOT_FOUND)
+            self.missing_keys += 1
             return False
         if not self._printer.json(plain(reply)):
             self._printer.lines(reply_lines(reply, self._printer.max_value_chars))
-        return True
+        # A command that fails within a transaction has its error in the reply of EXEC.
+        return not (isinstance(reply, list) and any(isinstance(it, ErrorReply) for it in reply))
 
     def _show_push(self, push: Push) -> None:
         if isinstance(push, Push):
