@@ -145,8 +145,9 @@ def import_(
     types that marram lacks, such as those of modules, are skipped and reported, and so are
     functions. The command then fails unless --skip-other-types is given.
 
-    Keys can change during the copy, so run it again after all writes to the Redis have stopped.
-    It is safe to repeat; with --keep-existing it resumes an interrupted import.
+    Keys can change during the copy, so stop all writes to the Redis before the final import. Import
+    into an empty store then, because the keys of an earlier import stay, even if the Redis has
+    deleted them since. With --keep-existing it resumes an interrupted import.
     """
     url = expand_home(url)
     if os.path.isdir(url):
