@@ -15,3 +15,13 @@ spec:
     - port: http
       authorization:
         credentials: {name: marram, key: password}
+    # This scrape counts all jobs, so it is rare. Its user also needs +@read for marram-queues/*.
+    - port: http
+      path: /metrics/queues
+      interval: 2m
+      scrapeTimeout: 1m
+      authorization:
+        credentials: {name: marram, key: password}
+      # The job's name lacks marram, or each pod that is down would be reported twice.
+      relabelings:
+        - {targetLabel: job, replacement: queues}

@@ -162,6 +162,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: another server has taken over its backups"
           description: Send all clients to one of the two servers, and stop the other.
+      - alert: MarramJobsDead
+        # This needs the scrape of /metrics/queues, which every node of a shard answers.
+        expr: max by (job, queue) (marram_queue_jobs{state="dead"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The queue {{ $labels.queue }} has {{ $value }} dead jobs"
+          description: No worker runs them again. See `marram queue jobs`, `revive` and `drop`.
       - alert: MarramWritersHeldBack
         expr: rate(marram_stall_seconds_total[5m]) > 0.1
         for: 10m

@@ -98,3 +98,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="MarramMemoryFillsUp", instance="a"}', value: 1}
           - {labels: '{alertname="MarramRestartsFrequent", instance="a"}', value: 1}
+  - interval: 2m
+    input_series:
+      - {series: 'marram_queue_jobs{job="queues", instance="a", queue="mails", state="dead"}', values: "0 0 2x5"}
+      - {series: 'marram_queue_jobs{job="queues", instance="b", queue="mails", state="dead"}', values: "0 0 2x5"}
+      - {series: 'marram_queue_jobs{job="queues", instance="a", queue="mails", state="ready"}', values: "9x7"}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: MarramJobsDead, exp_alerts: []}
+      - eval_time: 5m
+        alertname: MarramJobsDead
+        exp_alerts:
+          - exp_labels: {severity: warning, job: queues, queue: mails}
+            exp_annotations:
+              summary: The queue mails has 2 dead jobs
+              description: No worker runs them again. See `marram queue jobs`, `revive` and `drop`.

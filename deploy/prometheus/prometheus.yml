@@ -10,3 +10,13 @@ scrape_configs:
       credentials_file: /run/secrets/marram_password
     static_configs:
       - targets: ["node1:7380", "node2:7380", "node3:7380"]
+  # This job's name lacks marram, or each server that is down would be reported twice.
+  - job_name: queues
+    metrics_path: /metrics/queues
+    # A scrape counts all jobs, so it is rare. After five minutes Prometheus would forget a sample.
+    scrape_interval: 2m
+    scrape_timeout: 1m
+    authorization:
+      credentials_file: /run/secrets/marram_password
+    static_configs:
+      - targets: ["node1:7380", "node2:7380", "node3:7380"]

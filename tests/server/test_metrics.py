@@ -36,7 +36,7 @@ QUEUES = """
 Scrape `/metrics/queues` of a server, or of each node of a cluster. The user needs `+@read` for
 `marram-queues/*`. A scrape counts all jobs, a few at a time. Without a server,
 `marram queue list --prometheus` prints the same text. A queue without jobs and schedules has no
-gauges.
+gauges. `deploy/prometheus` has such a scrape, and an alert for dead jobs.
 
 * `marram_queue_jobs{queue,state}`: the number of jobs.
 * `marram_queue_oldest_ready_seconds{queue}`: the time since the oldest ready job was first due.
@@ -83,6 +83,7 @@ def test_alerts_and_board_name_metrics_that_exist(families: dict[str, tuple[str,
         if kind == "histogram"
         for ending in _ENDINGS
     }
+    known |= set(re.findall(r"marram_queue_\w+", QUEUES))
     named = {name for text in queries for name in re.findall(r"\b(?:marram|process)_\w+", text)}
     assert named <= known
 
