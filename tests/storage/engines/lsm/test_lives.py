@@ -71,9 +71,35 @@ class NoThreads(MemoryEnv):
     full = False
 
     def start(self, name: str, work: Callable[[], None]) -> Task:
-        if self.full:
+        # The simulation starts the thread of a timer only when that is due.
+        if self.full and name != "marram-rest":
             raise RuntimeError("can't start new thread")
         return super().start(name, work)
+
+
+@pytest.mark.parametrize("is_exiting", [False, True])
+def test_a_lack_of_threads_is_logged_once_and_shown_until_it_ends(
+    is_exiting: bool, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    env = NoThreads()
+    db = open_lsm(env)
+    env.run_background()
+    db.put(b"k", b"v")
+
+    def errors() -> list[bool]:
+        db.store.checkpointer.context.flush()
+        db.store.engine.compactor.poke()
+        env.run_background()
+        env.advance(1000)
+        stats = db.stats()
+        return [bool(stats["checkpoint"]["last_error"]), bool(stats["lsm"]["compaction"]["error"])]
+
+    with monkeypatch.context() as patched:
+        patched.setattr(threading.main_thread(), "is_alive", lambda: not is_exiting)
+        patched.setattr(env, "full", True)
+        assert [errors() for _ in range(5)] == [[True, True]] * 5
+    assert caplog.text.count("no thread") == (0 if is_exiting else 2)
+    assert errors() == [False, False]
 
 
 def test_compactions_go_on_after_a_thread_could_not_be_started() -> None:
