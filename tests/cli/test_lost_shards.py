@@ -97,6 +97,19 @@ def test_a_backup_is_recovered_only_once_its_shard_is_down(
             assert db.get_many([LOW, HIGH]) == [b"v", b"v"]
 
 
+def test_no_command_takes_a_shards_backup_for_the_whole_store(
+    cli: Cli, tmp_path: Path, shards: tuple[Running, Running]
+) -> None:
+    copy = copy_of(shards[1], tmp_path / "backup")
+    for words in ["get", HIGH.decode()], ["scan"], ["queue", "list"]:
+        assert "only one of several shards" in cli(*words, "--dir", copy).error
+    assert "only one of several shards" in cli("migrate", copy, "--dir", tmp_path / "new").error
+    dumped = cli("dump", "--dir", copy)
+    assert (dumped.code, json.loads(dumped.out)["key"]) == (0, LOW.decode())
+    assert b"with 8192 of 16384 slots" in dumped.err
+    cli.ok("stats", "--dir", copy)
+
+
 def test_a_new_shard_does_not_take_over_the_bucket_of_another(tmp_path: Path) -> None:
     (tmp_path / "bucket").mkdir()
     url = f"file://{tmp_path}/bucket"

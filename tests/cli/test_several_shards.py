@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import marram
+from marram.api.embedded.db import open_to_inspect
 from marram.cli.cluster import each_shard
 from marram.cli.transfer import all_rows
 from tests.cli.running import Cli
@@ -111,7 +112,7 @@ def test_a_backup_of_all_shards_has_every_key_or_fails(
             db.put_many(data)
         found = {}
         for shard in json.loads(cli.ok("backup", "--connect", at, "all", "--json"))["shards"]:
-            with marram.open(tmp_path / "backups" / shard["target"], read_only=True) as db:
+            with open_to_inspect(str(tmp_path / "backups" / shard["target"])) as db:
                 found |= dict(db)
         assert found == data
 

@@ -72,6 +72,15 @@ class Location:
         db = self.open_directory(create=create, engine=engine, read_only=read_only)
         return db.keyspace(self.keyspace)
 
+    def inspect(self) -> DB | RemoteDB:
+        """Like open(read_only=True), but the directory may have only one of several shards."""
+        from marram.api.embedded.db import open_to_inspect
+
+        directory = self.directory
+        if directory is None or is_url(directory):
+            return self.open(read_only=True)
+        return directly_or_shared(directory, lambda: open_to_inspect(directory), connect_to_owner)
+
     def open_directory(
         self, *, create: bool = False, engine: str | None = None, read_only: bool = False
     ) -> DB | RemoteDB:

@@ -39,7 +39,7 @@ from marram.errors import ConnectionLost, ServerError, Unsupported
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.live import TYPE_NUMBERS
-from marram.foundation.coding.slots import slot_of
+from marram.foundation.coding.slots import SLOTS, slot_of
 from marram.foundation.env import posix_env
 from marram.foundation.env.current import system
 from marram.foundation.knobs import knob
@@ -103,7 +103,7 @@ def _lines(location: Location, only: int | None, prefix: bytes) -> Generator[byt
     """Open the store, and yield its dump in pieces of whole lines."""
     with (
         progress.show("dump") as on_progress,
-        closing(location.open(read_only=True)) as db,
+        closing(location.inspect()) as db,
         closing(all_rows(db, only, on_progress, prefix)) as slices,
     ):
         for rows in filter(None, slices):
@@ -132,9 +132,12 @@ def all_rows(
 
 
 def _store_rows(db: DB, only: int | None, on_progress: Callback | None, prefix: bytes) -> Rows:
-    from marram.server.replication.shard_copy import orphaned_slots
+    from marram.server.replication.shard_copy import orphaned_slots, part_held
 
     store, orphaned = db.store, orphaned_slots(db.store)
+    if (part := part_held(store)) is not None:
+        share = f"only one of several shards, with {len(part)} of {SLOTS} slots"
+        click.echo(f"Note: {store.directory} has {share}", err=True)
     wanted = range(KEYSPACES) if only is None else (only,)  # not the server's internal keyspace
     snapshot = store.snapshot()
     try:

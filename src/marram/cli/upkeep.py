@@ -54,7 +54,7 @@ _IF_DIFFERENT = (
 def stats(location: Location, as_json: bool) -> None:
     """Print a store's statistics, or each shard's."""
     try:
-        with location.open(read_only=True) as db:
+        with location.inspect() as db:
             found = {"": db.stats()}
     except CrossSlot:
         from marram.api.client import calls

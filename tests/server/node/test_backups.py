@@ -15,7 +15,6 @@ from marram.storage.bucket.folder import FolderBackup
 from marram.storage.store.opening import open_store
 from marram.storage.tools.backup import backup
 from marram.storage.tools.restore import RestorePoint, restore
-from tests.server.node import test_shards
 from tests.server.node.harness import World
 from tests.server.node.replicas import Net
 from tests.server.node.test_health import begin, membership
@@ -96,22 +95,3 @@ def test_a_leaders_full_copy_has_no_write_from_after_its_start(net: Net) -> None
     write(net, leader, "second")
     backup(leader.store, "/copy")
     assert restore(leader.machine, "/copy", "/restored").time_ms >= before_ms
-
-
-def test_opening_a_shards_backup_warns_of_the_keys_of_moved_slots(
-    net: Net, caplog: pytest.LogCaptureFixture
-) -> None:
-    clients = test_shards.begin(net, "ab")
-    source = net.worlds["a"]
-    for number in range(20):
-        clients["a"]("SET", number, "")
-    for has_moved in (False, True):
-        if has_moved:
-            clients["b"]("CLUSTER", "TAKE", "0-8191")
-            while not test_shards.shard(net, "a").moves.orphaned:
-                if not net.step():
-                    net.advance(1)
-            source.store.wait(source.store.last)
-        backup(source.store, f"/copy {has_moved}")
-        marram.open(f"/copy {has_moved}", env=source.machine, read_only=True).close()
-        assert ("old keys of slots that have moved" in caplog.text) == has_moved

@@ -210,13 +210,15 @@ def test_a_part_that_is_served_outside_its_cluster_refuses_other_keys(
         assert "marram cluster recover" in client.error("DBSIZE")
 
 
-def test_a_program_only_reads_a_part(net: Net) -> None:
+@pytest.mark.parametrize("read_only", [False, True])
+@pytest.mark.parametrize("file", ["backup", "role", "member"])
+def test_no_program_opens_a_part(net: Net, read_only: bool, file: str) -> None:
     halves(net)
     disk = backup_of(net, "b")
-    with pytest.raises(InvalidArgument, match=r"only one of several shards.*read_only=True"):
-        marram.open("/data", env=disk)
-    with marram.open("/data", env=disk, read_only=True) as db:
-        assert list(db.scan()) == [(LOW.encode(), b"old")]
+    if file != "backup":
+        disk.open(f"/data/{file}", write=True, create=True).close()
+    with pytest.raises(InvalidArgument, match=r"only one of several shards.*marram dump"):
+        marram.open("/data", env=disk, read_only=read_only)
 
 
 def test_a_program_opens_the_backup_of_a_shard_that_has_all_slots(net: Net) -> None:

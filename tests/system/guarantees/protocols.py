@@ -18,7 +18,7 @@ from urllib.parse import quote
 
 import pytest
 
-import marram
+from marram.api.embedded.db import open_to_inspect
 from marram.cli.transfer import all_rows
 from marram.foundation.protocol.frames import Op, Status
 from marram.foundation.protocol.replies import ErrorReply
@@ -89,7 +89,7 @@ def values_of_backup(path: Any) -> list[bytes]:
     """
     found = []
     for each in path.parent.glob(f"{path.name}*"):
-        with marram.open(each, read_only=True) as db:
+        with open_to_inspect(each) as db:
             rows = chain.from_iterable(all_rows(db, 0, None))
             found += [row[2] for row in rows if row[1] in (FIRST, SECOND)]
     return values_in(found)
