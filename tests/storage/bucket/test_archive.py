@@ -508,19 +508,49 @@ def test_times_before_and_after_a_wrong_clock_are_restored_and_not_pruned(
     assert len(set(world.archive.copies()) - set(copies_before)) == 3, "daily copies go on"
 
 
-def test_a_restore_warns_if_no_copy_has_followed_the_clocks_correction(
-    world: World, caplog: pytest.LogCaptureFixture
+def both_occurrences(world: World, time_ms: int) -> list[State]:
+    with pytest.raises(InvalidArgument, match="has occurred twice") as refusal:
+        world.restored(RestorePoint(time_ms))
+    points = re.findall(r"--to (\d+-\d+)", str(refusal.value))
+    return [world.restored(parse_restore_point(each)) for each in points]
+
+
+@pytest.mark.parametrize("is_copied", [False, True])
+@pytest.mark.parametrize("unit_ms", [2000, HOUR_MS])
+def test_a_time_that_has_occurred_twice_is_refused(
+    world: World, unit_ms: int, is_copied: bool
 ) -> None:
+    env, writer = world.env, world.open()
+    upload = (lambda: back_up(writer)) if is_copied else writer.upload
+    before, before_ms = writer.write(), env.wall_ms() + 1
+    upload()
+    first = writer.write(every_ms=2 * unit_ms)
+    time_ms = env.wall_ms() + 500
+    writer.write(every_ms=unit_ms)
+    upload()
+    env.set_wall_ms(env.wall_ms() - 2 * unit_ms)
+    writer.store.watch_clocks()
+    second = writer.write()
+    upload()
+    after = writer.write(every_ms=3 * unit_ms)
+    upload()
+    assert both_occurrences(world, time_ms) == [first, second]
+    assert world.restored(RestorePoint(before_ms)) == before
+    assert world.restored(RestorePoint(env.wall_ms())) == after
+
+
+def test_a_restore_refuses_if_no_copy_has_followed_the_clocks_correction(world: World) -> None:
     """So it is in the buckets of 0.7."""
     writer = world.open()
+    before = writer.write()
     writer.upload()
     writer = with_wrong_clock(writer, 2 * HOUR_MS, boots=True)
     writer.upload()
     world.env.set_wall_ms(world.env.wall_ms() - 2 * HOUR_MS)
-    writer.write(2, every_ms=1000)
+    state = writer.write(every_ms=1000)
+    writer.write(every_ms=1000)
     writer.upload()
-    world.restored(RestorePoint(world.env.wall_ms() - 500))
-    assert "the clock was later set back" in caplog.text
+    assert both_occurrences(world, world.env.wall_ms() - 500) == [before, state]
 
 
 def test_a_wrong_or_missing_key_is_told_from_damage(world: World) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any
@@ -185,6 +186,22 @@ def test_restore_points_are_times_or_positions() -> None:
     for text in ("", "yesterday", "3-", "1969-01-01T00:00Z", "99999-01-01"):
         with pytest.raises(InvalidArgument, match="neither a time"):
             parse_restore_point(text)
+
+
+@pytest.mark.skipif(not hasattr(time, "tzset"), reason="the time zone cannot be changed")
+@pytest.mark.parametrize("day", ["2026-10-25", "2026-03-29"])
+def test_a_local_time_that_summer_time_repeats_or_skips_is_refused(day: str) -> None:
+    try:
+        with pytest.MonkeyPatch.context() as patched:
+            patched.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
+            time.tzset()
+            with pytest.raises(InvalidArgument, match=f"--to {day}T00:30:00.*--to {day}T01:30:00"):
+                parse_restore_point(f"{day}T02:30:00")
+            for local, utc in ("02:30+01:00", "01:30Z"), ("02:30+02:00", "00:30Z"):
+                assert parse_restore_point(f"{day}T{local}") == parse_restore_point(f"{day}T{utc}")
+            assert parse_restore_point(f"{day}T03:00") != parse_restore_point(f"{day}T01:59")
+    finally:
+        time.tzset()
 
 
 @pytest.mark.parametrize(

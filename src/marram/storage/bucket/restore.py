@@ -31,8 +31,8 @@ from marram.foundation.env.lock import DirectoryLock
 from marram.foundation.env.paths import is_url
 from marram.foundation.options import Options
 from marram.storage.bucket.archive import STALE_NS, Archive, Copy, Series, check_follows
+from marram.storage.bucket.clock_steps import check_dated, check_occurred_once
 from marram.storage.bucket.copies import (
-    CLOCK_STEP_MS,
     Contents,
     check_copy,
     download_files,
@@ -54,7 +54,6 @@ from marram.storage.tools.convert import convert_generation
 from marram.storage.tools.order import history_of
 from marram.storage.tools.restore import (
     NEWEST_STATE,
-    SET_BACK,
     Reached,
     RestorePoint,
     TakeoverCheck,
@@ -160,6 +159,7 @@ def _restore(
             continue
         if to is not None and to.time_ms:
             _check_not_replaced(archive, series.end, [*(it.end for it in found), newest], to)
+            check_occurred_once(archive, series, copy, to)
         try:
             return restore_from(series, copy)
         except InvalidArgument as error:
@@ -230,28 +230,6 @@ def _check_not_replaced(archive: Archive, end: End, ends: list[End], to: Restore
                 )
 
 
-def _check_dated(segment: Segment, to: RestorePoint, ahead_ms: int) -> None:
-    """Raise InvalidArgument if a step of the wall clock leaves open which writes came before `to`.
-
-    ahead_ms: the clock's offset before the segment, which does not record when that has changed.
-    """
-    if not to.time_ms:
-        return
-    points = []
-    for offset_ms in sorted((ahead_ms, segment.end.ahead_ms)):
-        point = Position(segment.start.epoch, segment.start.sequence)
-        for frame in segment.frames:
-            if frame.time_ms <= to.time_ms + offset_ms:
-                point = Position(frame.epoch, frame.last_sequence)
-        points.append(point)
-    if points[0] != points[1]:
-        raise InvalidArgument(
-            f"the clock was set by {abs(segment.end.ahead_ms - ahead_ms)} ms near {to}, so the "
-            f"backup cannot tell which writes came before that time. `--to {points[0]}` restores "
-            f"only those that surely did, and `--to {points[1]}` all that may have"
-        )
-
-
 def _check_one_history(archive: Archive, found: list[Series], to: RestorePoint) -> None:
     """Raise InvalidArgument if two series have different batches with this sequence number."""
     copies = [copy for series in found if (copy := _copy_for(archive, series, to))]
@@ -279,7 +257,7 @@ def _epoch_of_batch(archive: Archive, copy: Copy, sequence: int) -> int:
 def _copy_for(archive: Archive, series: Series, to: RestorePoint | None) -> Copy | None:
     """Return the copy to begin with for a point; None if the series does not cover it.
 
-    If the wall clock has passed a time twice, the second time counts: the clock was corrected.
+    If the wall clock has passed a time twice, this takes the second time (clock_steps.py).
     """
     copies, end = series
     if to is None:
@@ -422,7 +400,7 @@ class _Restore:
             for segment in self._segments(series, copy, to):
                 end = segment.end
                 if to is not None and 0 < to.time_ms < played_ms - end.ahead_ms:
-                    _check_dated(segment, to, ahead_ms)
+                    check_dated(segment, to, ahead_ms)
                     to = None
                     break
                 self._play(segment)
@@ -437,7 +415,7 @@ class _Restore:
                 if end.wall_ms <= to.time_ms if to.time_ms else end.mark.sequence <= to.sequence:
                     played_ms, ahead_ms = end.time_ms, end.ahead_ms
                 elif end.number >= needed:
-                    _check_dated(segment, to, ahead_ms)
+                    check_dated(segment, to, ahead_ms)
                     has_successor = to.time_ms and series.end.epoch > origin.epoch
                     needed = self._next_needed(segment, series.end, to) if has_successor else 0
                     if not needed:
@@ -457,9 +435,6 @@ class _Restore:
         reached = reached_by(self._end)
         if to is not None:
             reached = cut_log(env, target, header, to, self._archive.url, epochs)
-            later = [each.wall_ms for each in series.copies if each.segment > self._end.number]
-            if to.time_ms and min([*later, series.end.wall_ms]) < self._end.wall_ms - CLOCK_STEP_MS:
-                _logger.warning(SET_BACK, to)
         epoch = self._end.epoch if purpose is Purpose.FOLLOW else epoch
         finish_store(env, target, header.number, header, epoch)
         return reached

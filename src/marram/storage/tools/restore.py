@@ -66,11 +66,6 @@ NEWEST_STATE: Final = "Without --to you get the newest state"
 
 Such a time is refused, because the backup cannot show whether the store was idle meanwhile.
 """
-SET_BACK: Final = (
-    "the clock was later set back before %s, so this may be the state of another time. If the "
-    "clock was ahead, restore by position"
-)
-"""The warning if the clock was set back, so that the requested time may have occurred twice."""
 
 
 class RestorePoint(NamedTuple):
@@ -130,19 +125,27 @@ class TakeoverCheck:
 def parse_restore_point(text: str) -> RestorePoint:
     """Parse a time such as 2026-12-20T07:30:00, or a position such as 3-1234 or 1234.
 
-    A time without an offset is local time. Raises InvalidArgument.
+    A time without an offset is local time. Raises InvalidArgument, also if the clocks were changed
+    at that local time, as for summer time.
     """
     match = _POSITION.match(text)
     if match is not None:
         return RestorePoint(0, int(match[1] or 0), int(match[2]))
     try:
-        time_ms = round(datetime.fromisoformat(text).timestamp() * 1000)
+        time = datetime.fromisoformat(text)
+        time_ms, other_ms = sorted(round(time.replace(fold=it).timestamp() * 1000) for it in (0, 1))
     except (ValueError, OverflowError, OSError):
-        time_ms = 0
+        time_ms = other_ms = 0
     if time_ms <= 0:
         raise InvalidArgument(
             f"{text!r} is neither a time, such as 2026-12-20T07:30:00 or 2026-12-20T07:30:00Z, nor "
             "a position, such as 3-1234"
+        )
+    if time_ms != other_ms:
+        raise InvalidArgument(
+            f"{text} is ambiguous, because the local time zone changes its offset then, as for "
+            f"summer time. Give `--to {time_text(time_ms)}` for the earlier time, or "
+            f"`--to {time_text(other_ms)}` for the later one"
         )
     return RestorePoint(time_ms)
 
