@@ -19,8 +19,8 @@ import marram
 from marram.errors import InvalidArgument, NotAStore
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import OK
-from marram.server.app import restore_if_empty
 from marram.server.config import ServerConfig
+from marram.server.empty_start import restore_if_empty
 from marram.storage.bucket import archive, continuous
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.continuous import ContinuousBackup
@@ -152,6 +152,7 @@ def test_a_server_starts_and_stops_while_the_mount_of_its_backups_hangs(
         return hang
 
     (tmp_path / "bucket").mkdir()
+    marram.open(tmp_path / "data").close()
     for name in ("stat", "lstat", "access", "open", "listdir", "mkdir"):
         monkeypatch.setattr(os, name, hanging(getattr(os, name)))
     monkeypatch.setattr(continuous, "START_WAIT_S", 0.01)

@@ -55,6 +55,7 @@ def test_a_backup_whose_thread_has_ended_has_failed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Uploader, "upload", panic)
+    (tmp_path / "bucket").mkdir()
     db = marram.open(tmp_path / "data", backup_to=tmp_path / "bucket")
     assert "marram-backup" in until(lambda: db.stats()["failed_threads"])
     assert db.stats()["backup"]["failures"] == 1 and "Panic" in db.stats()["backup"]["last_error"]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -14,7 +16,8 @@ import pytest
 import marram
 from marram.cli.app import run
 from marram.diskcache import Cache
-from marram.errors import InvalidArgument
+from marram.errors import InvalidArgument, NotAStore
+from marram.storage.bucket import lost
 from tests.polling import until
 from tests.ports import free_ports
 from tests.server.serving import Running, config_for
@@ -45,12 +48,30 @@ def serve(directory: Path, **options: Any) -> None:
         pass
 
 
-STARTS: dict[str, Callable[[Path, str], object]] = {
-    "program": lambda data, url: marram.open(data, backup_to=url).close(),
-    "shared": lambda data, url: marram.open(data, shared=True, backup_to=url).close(),
-    "server": lambda data, url: serve(data, backup_to=url),
-    "founder": lambda data, url: serve(data, backup_to=url, cluster="new"),
+STARTS: dict[str, Callable[..., object]] = {
+    "program": lambda data, url, **more: marram.open(data, backup_to=url, **more).close(),
+    "shared": lambda data, url, **more: marram.open(
+        data, shared=True, backup_to=url, **more
+    ).close(),
+    "server": lambda data, url, **more: serve(data, backup_to=url, **more),
+    "founder": lambda data, url, **more: serve(data, backup_to=url, cluster="new", **more),
 }
+
+
+def start_list(servers: Servers, **options: Any) -> list[Running]:
+    ports = free_ports(3)
+    listed = ",".join(f"127.0.0.1:{port}" for port in ports)
+    return [servers.start(str(at), frame_port=at, cluster=listed, **options) for at in ports]
+
+
+def await_obstacle(nodes: list[Running], text: str) -> None:
+    until(lambda: text in str([figures(each)["server"] for each in nodes]))
+    assert not any(each.server.node.replication.is_leading for each in nodes)
+
+
+def new_bucket(tmp_path: Path) -> str:
+    (tmp_path / "new").mkdir()
+    return str(tmp_path / "new")
 
 
 def check_restores(place: str, data: Path) -> None:
@@ -119,15 +140,126 @@ def test_a_shared_directory_of_another_store_is_refused_the_bucket(
 def test_a_list_of_empty_nodes_founds_no_shard_beside_a_lost_stores_bucket(
     tmp_path: Path, bucket: str
 ) -> None:
-    ports = free_ports(3)
-    listed = ",".join(f"127.0.0.1:{port}" for port in ports)
     with closing(Servers(tmp_path)) as servers:
-        nodes = [
-            servers.start(str(port), frame_port=port, cluster=listed, backup_to=bucket)
-            for port in ports
-        ]
-        until(lambda: "marram restore" in str([figures(each)["server"] for each in nodes]))
+        nodes = start_list(servers, backup_to=bucket)
+        await_obstacle(nodes, "marram restore")
         assert not any(each.server.store.last for each in nodes)
+
+
+# -- a bucket that fails ---------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("way", ["program", "server", "founder"])
+def test_no_store_is_founded_while_its_bucket_fails(
+    tmp_path: Path, bucket: str, way: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lost, "ANSWER_WAIT_S", 0)
+    os.rename(bucket, f"{bucket}.away")
+    with pytest.raises(OSError, match=r"cannot tell whether.*start once without .*backup.to"):
+        STARTS[way](tmp_path / "data", bucket)
+    os.rename(f"{bucket}.away", bucket)
+    check_restores(bucket, tmp_path / "data")
+
+
+def test_no_store_is_founded_while_its_folder_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lost, "ANSWER_WAIT_S", 0)
+    (tmp_path / "file").touch()
+    with pytest.raises(OSError, match=r"cannot tell whether.*without --backup-every"):
+        serve(tmp_path / "data", backup_dir=str(tmp_path / "file"), backup_every=900)
+    serve(tmp_path / "data", backup_dir=str(tmp_path / "missing"), backup_every=900)
+
+
+@pytest.mark.parametrize("is_home", [False, True])
+@pytest.mark.parametrize("way", STARTS)
+def test_a_first_start_waits_for_its_bucket(
+    tmp_path: Path, way: str, is_home: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    data, url = tmp_path / "data", str(tmp_path / "new")
+    more = {"restore_from": url} if is_home else {}
+    with ThreadPoolExecutor() as pool:
+        start = pool.submit(STARTS[way], data, url, **more)
+
+        def logs() -> str:
+            return caplog.text + "".join(each.read_text() for each in data.glob("owner.log"))
+
+        until(lambda: "The start waits" in logs())
+        new_bucket(tmp_path)
+        start.result()
+    assert (data / "version").exists()
+
+
+def test_a_list_founds_its_shard_only_once_the_bucket_answers(tmp_path: Path) -> None:
+    with closing(Servers(tmp_path)) as servers:
+        nodes = start_list(servers, backup_to=str(tmp_path / "new"))
+        await_obstacle(nodes, "cannot tell whether")
+        new_bucket(tmp_path)
+        until(lambda: any(each.server.node.replication.is_leading for each in nodes))
+
+
+# -- restoring from another URL --------------------------------------------------------------------
+
+
+def move(tmp_path: Path, old: str, new: str) -> None:
+    with marram.open(tmp_path / "moved", restore_from=old, backup_to=new) as db:
+        db[b"order"] = b"sent"
+    shutil.rmtree(tmp_path / "moved")
+
+
+@pytest.mark.parametrize("way", STARTS)
+def test_a_stale_source_does_not_supersede_the_backups(
+    tmp_path: Path, bucket: str, way: str
+) -> None:
+    data, new = tmp_path / "data", new_bucket(tmp_path)
+    move(tmp_path, bucket, new)
+    with pytest.raises(InvalidArgument, match=f"{new} has backups that {bucket} lacks"):
+        STARTS[way](data, new, restore_from=bucket)
+    STARTS[way](data, new, restore_from=new)
+    with marram.open(data, read_only=True) as db:
+        assert db[b"order"] == b"sent"
+
+
+def test_a_source_that_has_all_backups_of_the_target_is_restored(
+    tmp_path: Path, bucket: str
+) -> None:
+    new = new_bucket(tmp_path)
+    marram.open(tmp_path / "without writes", restore_from=bucket, backup_to=new).close()
+    move(tmp_path, bucket, new)
+    with marram.open(tmp_path / "moved back", restore_from=new, backup_to=bucket) as db:
+        assert db[b"order"] == b"sent"
+
+
+@pytest.mark.parametrize("has_target", [False, True])
+@pytest.mark.parametrize("way", STARTS)
+def test_a_mistyped_source_begins_no_store(tmp_path: Path, way: str, has_target: bool) -> None:
+    (typo := tmp_path / "typo").mkdir()
+    url = new_bucket(tmp_path) if has_target else ""
+    with pytest.raises(NotAStore, match=r"has no backups: .* leave out .*restore.from"):
+        STARTS[way](tmp_path / "data", url, restore_from=str(typo))
+    STARTS[way](tmp_path / "data", url)
+
+
+@pytest.mark.parametrize("refusal", ["has no backups", "would supersede"])
+def test_a_list_founds_no_shard_from_a_mistyped_or_stale_source(
+    tmp_path: Path, bucket: str, refusal: str
+) -> None:
+    new = new_bucket(tmp_path)
+    options = {"restore_from": new}
+    if refusal == "would supersede":
+        move(tmp_path, bucket, new)
+        options = {"restore_from": bucket, "backup_to": new}
+    with closing(Servers(tmp_path)) as servers:
+        await_obstacle(start_list(servers, **options), refusal)
+
+
+def test_a_list_founds_its_shard_from_another_url(tmp_path: Path, bucket: str) -> None:
+    with closing(Servers(tmp_path)) as servers:
+        nodes = start_list(servers, restore_from=bucket, backup_to=new_bucket(tmp_path))
+        until(lambda: any(ask(each, b"GET", b"order") == b"paid" for each in nodes))
+
+
+# -- other starts and backups ----------------------------------------------------------------------
 
 
 def test_an_empty_replica_starts_beside_its_primarys_bucket(tmp_path: Path, bucket: str) -> None:

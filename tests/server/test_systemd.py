@@ -163,6 +163,9 @@ def test_several_processes_succeed_only_if_their_bucket_has_all_writes(
     bucket, port = tmp_path / "bucket", free_ports(2, apart=10)[0]
     if is_mounted:
         bucket.mkdir()
+    else:
+        # No new store would begin without its bucket.
+        marram.open(tmp_path / "data/node1").close()
     command = [sys.executable, "-m", "marram", "serve", "--processes", "2", "--dir", "data"]
     command += ["--resp-port", str(port), "--http-port", "off", "--grpc-port", "off"]
     command += ["--backup-to", bucket.as_uri()]

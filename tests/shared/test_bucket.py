@@ -455,14 +455,29 @@ def test_a_server_that_came_first_has_the_say_and_answers_only_local_clients(dat
             assert connection.recv(100).startswith(b"-ERR")
 
 
-def test_a_server_without_the_option_is_reported_and_keeps_the_log(data, url, caplog):
-    with shared(data, backup_to=url) as db, ServerProcess(data) as server:
+def test_a_server_without_the_option_does_not_take_over(data, url):
+    with shared(data, backup_to=url) as db:
+        with pytest.raises(AssertionError, match="give this server `--backup-to"):
+            ServerProcess(data).start()
         db[b"k"] = b"v"
-        db.checkpoint()
-        assert "--backup-to" in caplog.text
-        assert "--backup-to" in db.stats()["backup"]["last_error"]
-        with pytest.raises(marram.BackupFailed, match="--backup-to"):
-            shared(data, backup_to=url).close()
-        assert "uploads pause" in server.stop()[1]
+    assert restored(url) == {b"k": b"v"}
+
+
+def test_a_program_with_backups_refuses_a_server_without_the_option(data, url):
+    with ServerProcess(data), pytest.raises(marram.InvalidArgument, match="without --backup-to"):
+        shared(data, backup_to=url)
+    shared(data, backup_to=url).close()
+
+
+def test_a_server_that_has_come_unnoticed_is_reported_and_keeps_the_log(data, url, caplog):
+    """A server of 0.10 does not refuse to take over."""
+    with shared(data, backup_to=url) as db:
+        (data / "owner.backup").rename(data.with_name("hidden"))
+        with ServerProcess(data):
+            data.with_name("hidden").rename(data / "owner.backup")
+            db[b"k"] = b"v"
+            db.checkpoint()
+            assert "--backup-to" in caplog.text
+            assert "--backup-to" in db.stats()["backup"]["last_error"]
     assert restored(url) == {b"k": b"v"}
     check_one_series(url)

@@ -8,6 +8,7 @@ Each of these imports only from those below it:
     certificate.py     tries the TLS certificate as peers will, and reports what is wrong with it
     reload.py          SIGHUP: applies changed options, and names those that need a restart
     banner.py          the welcome text for a terminal
+    empty_start.py     restores an empty directory, or refuses to begin in a lost store's place
     listeners/         a listener for each protocol: the sockets around the node
     config.py          ServerConfig: all options, from flags, the environment and a file
     control/           the commands that act on the server, and the table of all commands

@@ -43,6 +43,7 @@ from marram.errors import (
     BackupFailed,
     Closed,
     Error,
+    InvalidArgument,
     Locked,
     Moved,
     Unsupported,
@@ -51,6 +52,7 @@ from marram.foundation.env import posix_env
 from marram.foundation.env.forks import in_child, keep_from_children, notice_fork
 from marram.foundation.env.green import is_patched
 from marram.foundation.env.layout import OWNER_BACKUP, OWNER_LOG, OWNER_SOCKET, VERSION
+from marram.foundation.env.lock import is_shared
 from marram.foundation.env.paths import resolved
 from marram.foundation.env.presence import Presence
 from marram.foundation.env.processes import is_log_held
@@ -61,6 +63,7 @@ from marram.shared.backup_plans import BACKUP, BACKUP_ERROR, agree, asked_plan, 
 from marram.shared.connect import (
     ALONE,
     HAND_BACK_S,
+    PROGRAMS,
     SHARING_LIBRARY,
     OwnerConnector,
     holder_of,
@@ -190,12 +193,20 @@ class Sharing(OwnerConnector, Resource):
     def ask_for_backups(self, wanted: BackupPlan, given: Collection[str]) -> None:
         """Agree on a backup plan with the other handles. Call this before find().
 
-        Raises the errors of agree().
+        Raises the errors of agree(), and InvalidArgument if a server owns the store, and does not
+        upload it.
         """
         with self.locked():
             # owner.lock may be left from an owner that has exited. Use its plan only if some
             # process has the store open.
-            running = plan_in(self._owner_info()) if holder_of(self.name) else None
+            holder = holder_of(self.name)
+            info = self._owner_info() if holder else {}
+            running = plan_in(info)
+            if holder and running is None and PROGRAMS in info and is_shared(holder.owner_address):
+                raise InvalidArgument(
+                    f"`marram serve` has {self.name} open without --backup-to, so nothing would be "
+                    f"uploaded to {wanted.url}: restart that server with that option, or stop it"
+                )
             self.plan = agree(self.name, wanted, given, running)
             self._keep_asking()
 

@@ -123,6 +123,8 @@ def test_close_raises_if_the_bucket_is_down_and_the_next_run_uploads_the_rest(
 def test_a_failed_backup_does_not_hide_the_exception_that_leaves_a_block(
     tmp_path: Path, raised: type[Exception]
 ) -> None:
+    marram.open(tmp_path / "data").close()
+
     def open_with(opener: Any) -> Any:
         return opener(tmp_path / "data", backup_to=tmp_path / "missing")
 

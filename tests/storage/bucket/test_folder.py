@@ -213,6 +213,8 @@ def test_setting_the_clock_does_not_move_earlier_times(written: Written, step_ms
     written.write(1)
     run(written)
     between = written.store.last - 1
+    # Let the times pass that a step back has repeated.
+    written.machine.advance(abs(step_ms))
     written.write(3, every_ms=400)
     run(written)
     later_ms, later = list(written.times.items())[-2]
@@ -346,6 +348,26 @@ def test_two_stores_in_one_folder_do_not_disturb_each_other(written: Written, ki
     assert len(archives_in(machine, ROOT)) == 2
     states = [written.restored(path, to) for path, to in offered(machine, None)]
     assert len(states) == 2 and written.state in states and held(machine, "/second") in states
+
+
+@on_memory
+def test_an_archive_that_has_lost_its_end_is_not_outranked_by_a_later_one(written: Written) -> None:
+    machine, log = written.machine, f"{ROOT}/archive/log"
+    written.write(2)
+    run(written)
+    copy_files(machine, "/data", "/second")
+    common = set(machine.list_dir(log))
+    second = Written(machine, machine, Options(), "/second")
+    with closing(second.store):
+        second.store.write(Batch(None, [put(0, b"second", b"")]))
+        for each in (written, second, written):
+            each.write(1)
+            run(each)
+    for name in set(machine.list_dir(log)) - common:
+        machine.remove(f"{log}/{name}")
+    with pytest.raises(Corruption, match=r"newest segment is missing.*give its path"):
+        written.restored(ROOT, None)
+    assert written.restored(f"{ROOT}/archive-2", None) == held(machine, "/second")
 
 
 @on_memory

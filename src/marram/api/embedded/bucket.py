@@ -21,10 +21,10 @@ from marram.foundation.options import Options, declarations, options_from
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.bucket import key_id_of
 from marram.storage.bucket.continuous import ContinuousBackup
-from marram.storage.bucket.lost import has_backups, why_lost
+from marram.storage.bucket.lost import OF_PROGRAM, has_backups, restore_at_start, why_lost
 from marram.storage.bucket.objects import check_names_apart, locate
 from marram.storage.bucket.plan import HOLDER, BackupPlan
-from marram.storage.bucket.restore import Purpose, restore_if_empty
+from marram.storage.bucket.restore import Purpose
 from marram.storage.bucket.uploader import upload_once
 from marram.storage.engines.contract import Progress
 from marram.storage.store import opening
@@ -49,8 +49,9 @@ def restore_if_missing(
 ) -> None:
     """Restore the store if that was asked for, and it is missing."""
     if source is not None:
+        target = None if plan is None else plan.open_archive(env)
         purpose = Purpose.TAKE_OVER if plan is not None and plan.is_home else Purpose.NEW_HISTORY
-        restore_if_empty(Archive.open(env, *source), path, purpose, engine)
+        restore_at_start(Archive.open(env, *source), target, path, purpose, engine, OF_PROGRAM)
 
 
 def open_store(path: str, env: Env, **given: Any) -> Store:
@@ -63,7 +64,8 @@ def open_store(path: str, env: Env, **given: Any) -> Store:
     restore_if_missing(path, env, source, plan, options.engine)
     if plan is None or archive is None:
         return env.uninterrupted(partial(opening.open_store, path, env, options))
-    if options.create and not env.exists(f"{path}/{VERSION}") and has_backups(archive):
+    is_new = options.create and not env.exists(f"{path}/{VERSION}")
+    if is_new and has_backups(archive, "backup_to").wait():
         raise InvalidArgument(why_lost(path, plan.url, "backup_to"))
     return _open_with_backup(path, options, plan, archive)
 

@@ -193,8 +193,9 @@ class Settings:
     )
     restore_from: str = option(
         "", "if `dir` has no store, restore the newest state from this URL of `backup_to`; the "
-        "start fails if the bucket does not answer. If both name the same URL, this server "
-        "replaces the one that wrote there, and refuses writes once it is replaced itself",
+        "start fails if the bucket does not answer, or has no backups. But if both name the same "
+        "URL, it may be empty: this server replaces the one that wrote there, and refuses writes "
+        "once it is replaced itself",
     )
     backup_key_file: str = option(
         "", "encrypt the backups at a URL with the key in this file, which has 64 hexadecimal "

@@ -80,8 +80,11 @@ class Founding:
         """is_following: whether a leader's data may be arriving, or is still being stored."""
         self.obstacle: Obstacle | None = None
         """What the list waits for; None if this node has no list, or has found its shard."""
-        self.why_lost = ""
-        """Why this node must not found an empty shard (rule backups-witness); "" if it may."""
+        self.why_lost: Callable[[], str] = lambda: ""
+        """Returns why this node must not found a shard (rule backups-witness); "" if it may.
+
+        It raises OSError as long as it cannot tell.
+        """
         self._state = state
         self._mesh = mesh
         self._shard = shard
@@ -229,8 +232,11 @@ class Founding:
         ranked = sorted(by_address, key=lambda at: answers[at].report.tip, reverse=True)
         if answers[ranked[0]].node_id != self._state.node_id:
             return Obstacle(f"it waits for {ranked[0]} to found one", "See the log of that node")
-        if self.why_lost and not self._store.last:
-            return Obstacle(self.why_lost, _RESTORE)
+        try:
+            if why := self.why_lost():
+                return Obstacle(why, _RESTORE)
+        except OSError as error:
+            return Obstacle(str(error), "It keeps trying")
         if unready := [at for at in ranked if not answers[at].report.is_ready]:
             why = f"it waits for {' and '.join(unready)} to agree"
             return Obstacle(why, "See the logs of those nodes")

@@ -16,7 +16,8 @@ docs/formats/bucket.md has the names, the bytes and the reasons.
     continuous.py  the threads that do all this in the background, with statistics
     plan.py        a program's backup options, in a form that another process can receive
     restore.py     turns an archive into a store, takes over from its writer, and verifies it
-    lost.py        refuses a new store where another one's backups are
+    clock_steps.py refuses a restore to a time that a step of the clock has made ambiguous
+    lost.py        refuses a new store where another one's backups are, or may be
     follower.py    reads new segments, for a replica
     folder.py      periodic backups: adds a store's new writes to an archive in a folder
     choice.py      which of a folder's backups a restore takes, and verifying them all

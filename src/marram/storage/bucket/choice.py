@@ -24,6 +24,7 @@ from marram.errors import Corruption, InvalidArgument, NotAStore, UnsupportedFor
 from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
+from marram.storage.bucket.archive import Archive, Copy
 from marram.storage.bucket.folder import archive_in, check_end
 from marram.storage.bucket.restore import naming_last_point, reached_by, restorable, verify
 from marram.storage.bucket.segment import End
@@ -54,8 +55,8 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> str:
     of several histories do; Corruption, OSError.
     """
     (found, unreadable), archives = stores_in(env, root), archives_in(env, root)
-    if to is None and archives:
-        check_end(archive_in(env, archives[-1]))
+    if to is None:
+        _check_ends(env, archives)
     if len(archives) == 1 and not (found or unreadable):
         return archives[0]
     uncopied = _check_newest(env, archives[-1]) if to is None and archives else None
@@ -159,16 +160,24 @@ def _chain_at(env: Env, backup: Backup, to: RestorePoint) -> int | None:
     archive = archive_in(env, backup.path)
     found, _ = archive.series(skips_damage=True)
     copies = [copy for it in found if it.end.series == backup.series for copy in it.copies]
-    first = max((it.segment for it in copies if it.sequence <= to.sequence), default=backup.series)
+    return chain_in(archive, copies, to.sequence)
+
+
+def chain_in(archive: Archive, copies: Sequence[Copy], sequence: int) -> int | None:
+    """Return the history checksum at a position, from the log after one of these copies.
+
+    Returns None if that log does not have the position, or is damaged before it.
+    """
+    first = max((it.segment for it in copies if it.sequence <= sequence), default=0)
     with suppress(Corruption, UnsupportedFormat):
-        for segment in archive.read(first):
-            if segment.end.mark.sequence >= to.sequence:
+        for segment in archive.read(first) if first else ():
+            if segment.start.sequence <= sequence <= segment.end.mark.sequence:
                 chain: int | None = segment.start.chain
                 for frame in segment.frames:
-                    if frame.last_sequence <= to.sequence:
+                    if frame.last_sequence <= sequence:
                         chain = frame.chain
-                    elif frame.first_sequence <= to.sequence and chain is not None:
-                        chain = chain_within(frame, to.sequence, chain)
+                    elif frame.first_sequence <= sequence and chain is not None:
+                        chain = chain_within(frame, sequence, chain)
                 return chain
     return None
 
@@ -204,6 +213,18 @@ def _refusal(root: str, rivals: Sequence[Backup], to: RestorePoint | None) -> In
         f"the backups in {root} are of several stores or histories. Restore the one that you want, "
         "or move the others out of the folder:\n" + "\n".join(commands.values())
     )
+
+
+def _check_ends(env: Env, archives: Sequence[str]) -> None:
+    """Raise Corruption if an archive has lost its end, because any of them may be the newest."""
+    for path in reversed(archives):
+        try:
+            check_end(archive_in(env, path))
+        except Corruption as error:
+            if len(archives) > 1:
+                way = "To restore another archive, give its path, or move this one away"
+                error.args = (f"{error}. {way}",)
+            raise
 
 
 def _check_newest(env: Env, path: str) -> End | None:
