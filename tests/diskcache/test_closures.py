@@ -48,6 +48,15 @@ def test_without_a_value_that_counts_the_key_is_diskcaches(cache: Cache) -> None
     assert keys == {("f", 1, None)}
 
 
+def test_the_clients_of_a_factory_have_their_own_results(cache: Cache) -> None:
+    def asking(client: threading.Thread) -> Any:
+        return cache.memoize()(lambda: client.name)
+
+    clients = [threading.Thread(name=name) for name in ("Ada", "Bob")]
+    assert [asking(each)() for each in clients * 2] == ["Ada", "Bob"] * 2
+    assert len(cache) == 2
+
+
 def test_the_state_of_a_decorator_does_not_count(cache: Cache) -> None:
     def limited(function: Any, last: float) -> Any:
         times = [last]

@@ -4,9 +4,10 @@ diskcache knows a function by its name alone, so the functions of one factory sh
 Here the name is followed by a + and a hash of the closure's values (api/memo/bound.py). A function
 without such values has diskcache's key.
 
-A value without a form, such as a client, is left out. It is not refused, because a program that was
-written for diskcache must keep running. So is a decorator's state, such as the time of its last
-call, which would give each process keys of its own.
+A value without a form, such as a client, is not refused, because a program that was written for
+diskcache must keep running. The first one in a process is left out, and others count by their marks
+(api/memo/replaced.py). A decorator's state is left out, such as the time of its last call, which
+would give each process keys of its own.
 
 Not here: the rest of the key (memo.py).
 Threading: any thread.
@@ -21,6 +22,7 @@ from marram.api.memo.bound import BoundForms, Keyless, bound_into
 from marram.api.memo.checks import Checks
 from marram.api.memo.forms import NOTHING, Form, digest_of, json_of
 from marram.api.memo.layers import is_from_library, is_wrapper, layers_of
+from marram.api.memo.replaced import marks_of
 from marram.api.memo.state import changed_by, content_of
 
 
@@ -46,7 +48,7 @@ class Closure:
         return {**vars(self), "_last": None}
 
     def _read(self) -> tuple[tuple[object], Checks]:
-        layers, checks = layers_of(self._function), Checks({}, has_data=False)
+        layers, checks = layers_of(self._function), Checks()
         own = [each for each in layers if not (is_wrapper(each) and is_from_library(each))]
         decorators = (each for each in own[:-1] if type(each) is FunctionType)
         state = {owner for each in decorators for owner, key in changed_by(each) if key is None}
@@ -58,8 +60,10 @@ class Closure:
         ]
         forms = BoundForms(self._ignored, layers, checks)
         found = forms.of_own([each._replace(keyless=Keyless.QUIET) for each in variables])
-        forms.spare_state(checks)
+        own_paths = forms.spare_state(checks)
         items: list[Form] = [each for each in found if each[-1] != NOTHING]
+        formless = [each for each in forms.formless if each[0].partition(".")[0] not in own_paths]
+        items += marks_of(str(self._name), digest_of(json_of(items)), formless)
         if not items:
             return (self._name,), checks
         return (f"{self._name}+{digest_of(json_of([items, forms.orders]))}",), checks

@@ -154,6 +154,17 @@ def test_data_that_is_changed_in_place_gives_no_old_result(db):
     assert [*found, answer()] == [1011, 1012, 1022, 1023]
 
 
+@pytest.mark.parametrize("track_code", [True, False])
+def test_a_large_list_or_an_array_that_is_changed_in_place_gives_no_old_result(db, track_code):
+    large, array = [0] * 1000, pytest.importorskip("numpy").zeros(2)
+    answer = db.memoize(name="f", track_code=track_code)(lambda: int(large[0] + array[0]))
+    found = [answer()]
+    large[0] = 1
+    found.append(answer())
+    array[0] = 1
+    assert [*found, answer()] == [0, 1, 2]
+
+
 def raise_count(counts):
     counts["calls"] += 1
 

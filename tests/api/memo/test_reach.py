@@ -11,6 +11,7 @@ from types import ModuleType
 import pytest
 
 import marram
+from marram.api.memo import replaced
 
 IMPORTS = """
 import argparse, collections, configparser, contextlib, dataclasses, datetime, enum, functools, io
@@ -35,6 +36,8 @@ def run(db, monkeypatch):
     """Return a function that runs a program, as a new process would, and returns its module."""
 
     def run(source, name="program", file="/srv/program.py", **names):
+        replaced._firsts.clear()
+        replaced._looks.clear()
         monkeypatch.setitem(sys.modules, name, module := ModuleType(name))
         vars(module).update(names, __file__=file, db=db)
         cell(module, IMPORTS + dedent(source))
@@ -163,6 +166,13 @@ EDITS = {
         "max(RATES)", "import logging.config; RATES = logging.config.ConvertingDict({$: 0})"
     ),
     "a library's tuple": returning("DAY.tm_mday", "DAY = time.strptime('$', '%d')"),
+    "globals()": returning("globals()['hel' + 'per']()", "def helper(): return $"),
+    "a prefix in globals()": returning("globals()['of_' + str(1)]", "of_1 = $"),
+    "a constant in globals()": returning("globals()['RATE']", "RATE = $"),
+    "an array of objects": returning("A[0]", "import numpy; A = numpy.array([$, None])"),
+    "a table of lists": returning(
+        "T['a'][0][0]", "import pandas; T = pandas.DataFrame({'a': [[$]]})"
+    ),
     "getattr()": returning("getattr(tax, 'ra' + 'te')", "class T: ...\ntax = T(); tax.rate = $"),
     "a dict that is also written": returning(
         "helper()", "ARGS = {'n': $}\ndef helper(): ARGS['at'] = time.time(); return {**ARGS}['n']"
@@ -285,6 +295,224 @@ def test_a_change_in_a_running_process_is_seen_by_the_next_call(run, change):
     before = notebook.answer()
     cell(notebook, change)
     assert notebook.answer() == notebook.answer.__wrapped__() != before
+
+
+FRAME = "import pandas; DATA = pandas.DataFrame({'n': [1, 2], 's': ['a', None]})"
+CONNECTING = """
+import atexit, sqlite3
+def connect(number):
+    made = sqlite3.connect(":memory:")
+    atexit.register(made.close)
+    made.execute(f"pragma user_version = {number}")
+    return made
+def read(connection): return connection.execute("pragma user_version").fetchone()[0]
+"""
+LAZY = """
+DATA = None
+def load():
+    global DATA
+    DATA = DATA or {"n": 1}
+    return DATA
+"""
+# Each row has a program, what its memoized function returns, and a change.
+CHANGES = {
+    "a large dict": ("DATA = dict.fromkeys(range(500), 1)", "DATA[0]", "DATA[0] = 2"),
+    "many rows": ("DATA = [{'n': 1} for _ in range(500)]", "DATA[-1]['n']", "DATA[-1]['n'] = 2"),
+    "an array": ("import numpy; DATA = numpy.ones((2, 2)).T", "str(DATA)", "DATA[0, 1] = 2"),
+    "a read-only view": (
+        "import numpy; base = numpy.ones(2); DATA = base[:]; DATA.flags.writeable = False",
+        "str(DATA)",
+        "base[0] = 2",
+    ),
+    "a column": (FRAME, "DATA.to_csv()", "DATA['n'] *= 10"),
+    "a cell": (FRAME, "DATA.to_csv()", "DATA.loc[1, 's'] = 'b'"),
+    "a label": (FRAME, "DATA.to_csv()", "DATA.columns = ['m', 's']"),
+    "a connection": (CONNECTING + "DATA = connect(1)", "read(DATA)", "DATA = connect(2)"),
+    "one in a dict": (CONNECTING + "D = {0: connect(1)}", "read(D[0])", "D[0] = connect(2)"),
+    "one in a class": (CONNECTING + "class D: c = connect(1)", "read(D.c)", "D.c = connect(2)"),
+    "a client": (
+        "DATA = threading.Thread(name='a')",
+        "DATA.name",
+        "DATA = threading.Thread(name='b')",
+    ),
+    "a client's subclass": (
+        "class Client(threading.Thread): ...\nDATA = Client(name='a')",
+        "DATA.name",
+        "DATA = Client(name='b')",
+    ),
+    "a dict that is state": ("D = {'a': 1}", "D.setdefault(str('a'))", "D = {'a': 2}"),
+    "lazy settings": (LAZY, "load()['n']", "DATA = {'n': 2}"),
+}
+
+
+@pytest.mark.parametrize(("source", "result", "change"), CHANGES.values(), ids=CHANGES)
+def test_data_that_is_changed_or_replaced_gives_no_old_result(db, run, source, result, change):
+    notebook = run(returning(result, source))
+    before = notebook.answer()
+    cell(notebook, change)
+    after = notebook.answer.__wrapped__()
+    assert notebook.answer() == notebook.answer() == after != before
+    cell(notebook, returning(result))
+    assert notebook.answer() == after
+    assert run(returning(result, source)).answer() == before
+    assert len(db) == 2
+
+
+def test_a_cell_that_makes_the_same_client_again_keeps_its_results(run, caplog):
+    source = returning("client.base_url.host", "import httpx; client = httpx.Client(verify=False)")
+    notebook = run(source)
+    key = notebook.answer.key()
+    cell(notebook, source)
+    assert notebook.answer.key() == key
+    assert not caplog.messages
+    replaced._log_once.cache_clear()
+    cell(notebook, "client = httpx.Client(verify=False, auth=('bob', ''))")
+    assert notebook.answer.key() != key
+    assert "pass ignore=('client',)" in caplog.text
+
+
+def test_a_global_view_counts_by_its_store(db, run, tmp_path):
+    with marram.open(tmp_path, durability="none") as other:
+        db.dict("users")["a"], other.dict("users")["a"] = "Ada", "Bob"
+        programs = (run(returning("users['a']"), users=each.dict("users")) for each in (db, other))
+        assert [each.answer() for each in programs] == ["Ada", "Bob"]
+
+
+@pytest.mark.parametrize("changes", [1, 3])
+def test_data_that_changed_during_computations_counts_again(run, changes):
+    program = run(
+        """
+        FLAGS = []
+        @db.memoize(ignore=("meanwhile",))
+        def count(number, meanwhile=int): meanwhile(); return len(FLAGS)
+        """
+    )
+    for number in range(changes):
+        program.count(number, lambda: program.FLAGS.append(0))
+    if changes > 1:
+        program.count(-1)
+    for _ in range(2):
+        program.FLAGS.append(0)
+        assert program.count(0) == len(program.FLAGS)
+
+
+def test_costly_checks_are_logged_once(run, caplog):
+    source = "import numpy; DATA = numpy.zeros(300_000); DATA.flags.writeable = $"
+    run(returning("len(DATA)", source.replace("$", "False"))).answer()
+    assert not caplog.messages
+    program = run(returning("len(DATA)", source.replace("$", "True")))
+    for program.DATA[0] in range(2):
+        program.answer()
+    assert ["ignore=('DATA',)" in each for each in caplog.messages] == [True]
+
+
+# Flask and Django are not installed here, so these stand in for their objects.
+WERKZEUG = """
+class LocalProxy:
+    def __init__(self, get): object.__setattr__(self, "_get_current_object", get)
+    __class__ = property(lambda self: type(self._get_current_object()))
+    def __getattr__(self, name): return getattr(self._get_current_object(), name)
+    def __setattr__(self, name, value): setattr(self._get_current_object(), name, value)
+    def __contains__(self, name): return hasattr(self, name)
+"""
+FLASK = """
+from werkzeug import LocalProxy
+now = argparse.Namespace(user="ada")
+request, g, current_app = (LocalProxy(lambda: now) for _ in range(3))
+"""
+CONTEXTS = """
+import contextvars, flask
+from flask import current_app, g, request
+tenant, local = contextvars.ContextVar("tenant", default="ada"), threading.local()
+local.user = "ada"
+"""
+
+
+@pytest.fixture
+def flask(run):
+    run(WERKZEUG, "werkzeug", "/venv/site-packages/werkzeug.py")
+    return run(FLASK, "flask", "/venv/site-packages/flask.py")
+
+
+@pytest.mark.parametrize(
+    ("path", "source"),
+    [
+        ("tenant", "def helper(): return tenant.get()"),
+        ("local", "def helper(): return local.user"),
+        ("local", "def helper(): local.db = 0; return (local or 0).user"),
+        ("request", "def helper(): return request.user"),
+        ("flask.request", "def helper(): return flask.request.user"),
+        ("request", "del request\ndef helper(): from flask import request; return request.user"),
+        ("g", "def helper(): g.db = 'db' in g; return getattr(g, 'user', None)"),
+        ("own", "class L(threading.local): user = 'ada'\nown = L()\nhelper = lambda: own.user"),
+        ("kept", "helper = (lambda kept: lambda: kept.get())(tenant)"),
+        (
+            "local",
+            """
+            class Users:
+                def enter(self, request): local.user = request.user
+                def present(self): return local.user
+            def helper(): return Users().present()
+            """,
+        ),
+        (
+            "local",
+            """
+            def switch(user): old = local.user; local.user = user; return old
+            def helper(): return switch(local.user)
+            """,
+        ),
+    ],
+)
+def test_a_global_of_each_request_is_refused(run, flask, path, source):
+    source = CONTEXTS + dedent(source) + "\n" + returning("helper()")
+    with pytest.raises(marram.InvalidType, match=rf"key=.* ignore=\('{path}',\)"):
+        run(source).answer()
+    for way_out in (f"ignore=('{path}',)", "key=lambda: helper()", "track_code=False"):
+        assert run(source.replace("memoize()", f"memoize({way_out})")).answer() == "ada"
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "def helper(): logging.debug('%s of %s', request.user, tenant.get())",
+        "def helper():\n if 'db' not in g: g.db = object()\n g.db",
+        "def helper(url=''):\n if not hasattr(local, 'db'): local.db = object()\n local.db",
+        "def user(): return local.user\nclass Row:\n def save(self): user()\nhelper = Row",
+        """
+        class Pool:
+            def __init__(self): self.local = threading.local()
+            def get(self): self.local.db = getattr(self.local, "db", None) or object()
+        helper = Pool().get
+        """,
+    ],
+)
+def test_a_global_of_each_request_that_affects_no_result_is_accepted(db, run, flask, source):
+    program = run(CONTEXTS + dedent(source) + CALLING, computed=[])
+    assert [program.answer(number) for number in (1, 2, 1)] == [1, 2, 1]
+    assert program.computed == [1, 2]
+
+
+def test_a_key_that_reads_a_request_does_not_cover_the_callers(run, flask):
+    source = "@db.memoize(key=lambda: tenant.get())\ndef helper(): return tenant.get()"
+    with pytest.raises(marram.InvalidType, match="answer apart by tenant"):
+        run(CONTEXTS + returning("helper()", source)).answer()
+
+
+def test_the_current_app_and_the_active_language_count(db, run, flask, caplog):
+    run("settings = argparse.Namespace(configured=True)", "django.conf")
+    source = "def get_language(): return language\ndef gettext(text): return text + language"
+    django = run(source, "django.utils.translation", "/venv/site-packages/django/translation.py")
+    program = run(CONTEXTS + returning("_(current_app.config['name'])"), _=django.gettext)
+    caplog.set_level("DEBUG", "marram.memo")
+    apps = {name: threading.Thread() for name in "ab"}
+    for name, app in apps.items():
+        app.config = {"name": name}
+    for name, django.language in ("ad", "bd", "af", "ad", "bd"):
+        flask.now = apps[name]
+        assert program.answer() == name + django.language
+    # The reach is read, and logged, once for each pair.
+    assert len(db) == len(caplog.messages) == 3
 
 
 @pytest.mark.parametrize(
@@ -539,6 +767,20 @@ def test_data_that_is_changed_through_another_name_is_state(run):
         program = run(source + CALLING, computed=computed)
         assert [program.answer(number) for number in (1, 2, 1, 2)] == [1, 2, 1, 2]
     assert computed == [1, 2]
+
+
+def test_data_that_only_some_computations_change_is_state(run):
+    program = run(
+        """
+        ODD = {"n": 0}
+        def count(into): into["n"] += 1
+        @db.memoize()
+        def answer(number): return count(ODD) if number % 2 else None
+        """
+    )
+    for number in (1, 3, 5, 2, 7, 4) * 2:
+        program.answer(number)
+    assert program.ODD == {"n": 4}
 
 
 def test_ignore_leaves_a_global_out_also_for_the_callers(run, caplog):

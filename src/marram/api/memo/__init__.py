@@ -15,7 +15,10 @@ program.py    which modules are the program's own
 code.py       the hash of one function's code
 uses.py       which variables that code reads and changes
 state.py      the objects that those changes refer to
+contexts.py   the globals that differ between requests or threads
+replaced.py   tells a client or a model from the one that it has replaced
 checks.py     notices at each call that a value in the key has changed
+arrays.py     what those checks compare of an array or a DataFrame
 forms.py      the canonical form of a value, which keys are hashed from
 classes.py    the form of a class or an annotation
 layers.py     the decorators, partials and methods around a function

@@ -52,6 +52,7 @@ from marram.api.codecs.aliases import is_alias, unaliased
 from marram.api.codecs.declared import has_fields
 from marram.api.codecs.plain_classes import full_name, name_of
 from marram.api.codecs.signatures import signature_of
+from marram.api.memo.arrays import is_array
 from marram.api.memo.checks import Checks
 from marram.api.memo.classes import annotation_form, attributes_of, fields_form
 from marram.api.memo.forms import (
@@ -344,6 +345,7 @@ class BoundForms(Forms):
 
     code: the functions, classes and modules that were met, under keys that identify their code.
     places: the store and the keyspace of each handle, view and queue that was met.
+    formless: the path of each value without a form, and that value (replaced.py).
     """
 
     def __init__(
@@ -356,6 +358,7 @@ class BoundForms(Forms):
         super().__init__(ignored)
         self.code: dict[object, object] = {}
         self.places: list[tuple[str, int]] = []
+        self.formless: list[tuple[str, object]] = []
         self._own_layers = own_layers
         self._checks = checks
         self._own_cells: list[CellType] = []
@@ -431,7 +434,7 @@ class BoundForms(Forms):
                 for name in uses_of(bound.code).attributes:
                     checks.variable(vars(value), name, value)
 
-    def _meet(self, value: Any) -> None:
+    def _meet(self, value: Any, path: str) -> None:
         kind = type(value)
         # HOT: most arguments are built-in data.
         if kind.__module__ != "builtins" or kind in (type, ModuleType):
@@ -439,8 +442,8 @@ class BoundForms(Forms):
             self.code[id(found)] = found
         if self._checks is None or self._keyless is Keyless.IN_LIBRARY:
             return
-        if issubclass(kind, CONTAINERS):
-            self._checks.content(value)
+        if issubclass(kind, CONTAINERS) or (is_array(kind) and not value.dtype.hasobject):
+            self._checks.content(value, path)
         elif not issubclass(kind, type | enum.Enum | tuple) and has_fields(kind):
             for name in (*getattr(kind, "__struct_fields__", ()), *dict(state_of(value))):
                 self._checks.field(value, name, getattr(value, name))
@@ -534,6 +537,7 @@ class BoundForms(Forms):
     def _unknown(self, value: Any, path: str) -> Form:
         is_hidden = self._keyless is Keyless.IN_LIBRARY and is_foreign(value)
         is_output = value is sys.stdout or value is sys.stderr
+        self.formless += [] if is_output else [(path, value)]
         if not (is_hidden or is_output or self._keyless is Keyless.QUIET):
             self._doubts[path] = f"{full_name(type(value))} has no key"
         return ["object", name_of(type(value))] if self._keyless is Keyless.BY_CLASS else NOTHING
@@ -594,7 +598,7 @@ class BoundForms(Forms):
         for each in layers_of(wrapt_function_of(layer)):
             self._meet_layer(each)
         if type(layer) is not FunctionType:
-            self._meet(layer)
+            self._meet(layer, "")
             return
         # The functions of one factory have the same code, and so the same key.
         self.code[id(layer.__code__), id(layer.__globals__)] = layer

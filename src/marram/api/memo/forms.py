@@ -54,6 +54,9 @@ BY_REPR: Final = frozenset(
 )
 """The modules whose public classes have a complete repr(), except for third-party time zones."""
 
+NAMESPACES: Final = ("argparse.Namespace", "types.SimpleNamespace")
+"""Python's classes whose objects are nothing but their attributes."""
+
 _EXTENDED: Final = frozenset(
     (dict, list, set, frozenset, deque, tuple, str, bytes, bytearray, int, float, complex)
 )
@@ -141,7 +144,7 @@ class Forms(ABC):
         if value is None or kind in (bool, int, str):
             return value  # type: ignore[no-any-return]
         content = self._content(value, kind, path)
-        self._meet(value)
+        self._meet(value, path)
         if content is None:
             return self._other(value, path)
         if is_from_factory(kind) and not has_only_fields(kind):
@@ -149,7 +152,7 @@ class Forms(ABC):
         return [name_of(kind), *content]
 
     @abstractmethod
-    def _meet(self, value: Any) -> None:
+    def _meet(self, value: Any, path: str) -> None:
         """Note a value that counts, and that is not None, a bool, an int or a str."""
 
     @abstractmethod

@@ -34,12 +34,13 @@ from marram.api.memo.bound import (
     bound_into,
     bound_into_key,
 )
-from marram.api.memo.checks import Checks
-from marram.api.memo.forms import NOTHING, Form, json_of
+from marram.api.memo.checks import Checks, State
+from marram.api.memo.contexts import is_per_context
+from marram.api.memo.forms import NOTHING, Form, digest_of, json_of
 from marram.api.memo.layers import layers_of
 from marram.api.memo.program import Program
 from marram.api.memo.reach import reach_of
-from marram.api.memo.state import Place
+from marram.api.memo.replaced import marks_of
 from marram.api.memo.uses import uses_of
 from marram.errors import InvalidArgument
 
@@ -123,7 +124,7 @@ class Identity:
         # Ignoring a parameter must not also hide a decorator's variable of the same name.
         ignored = ignore - parameters.keys()
         self.memo = Memo(function, prefix, terms.key, ignore, ignored, globals_, terms.program)
-        self._state: dict[Place, object] = {}
+        self._state = State()
         self.usual: Reading | None = None
         self.readings: dict[object, Reading] = {}
         self._bound: _BoundValues | None = self._read_bound(is_first=True)
@@ -136,6 +137,11 @@ class Identity:
         """
         which = (id(hidden), *code) if code and self._terms.code_hash else id(hidden)
         reading = self.readings.get(which)
+        if reading is not None:
+            if not reading.checks.have_failed():
+                return reading
+            # Requests in several languages take turns, so each language keeps its reading.
+            reading = self.readings.get((which, reading.checks.contexts()))
         if reading is None or reading.checks.have_failed():
             roots = [*(code or {}).values(), *([] if hidden is None else [hidden])]
             reading = self._read(roots)
@@ -144,8 +150,10 @@ class Identity:
                 reading = self._read(roots)
             if len(self.readings) >= _READINGS_MAX:
                 self.readings.clear()
-            self.readings[which] = reading
-            self.usual = self.readings.get(id(None))
+            if contexts := reading.checks.contexts():
+                self.readings[which, contexts] = reading
+        self.readings[which] = reading
+        self.usual = self.readings.get(id(None))
         return reading
 
     def other_stores(self, places: list[tuple[str, int]]) -> list[bytes]:
@@ -158,7 +166,7 @@ class Identity:
 
     def __getstate__(self) -> dict[str, object]:
         # joblib and Dask pickle a script's functions by value. The copy reads its own values.
-        return {**vars(self), "_state": {}, "usual": None, "readings": {}, "_bound": None}
+        return {**vars(self), "_state": State(), "usual": None, "readings": {}, "_bound": None}
 
     def _read(self, roots: list[object]) -> Reading:
         bound = self._bound
@@ -167,8 +175,14 @@ class Identity:
         items, code, checks = bound
         if self._terms.code_hash:
             roots = [*code, *self._terms.code_of_format, *roots]
-            reach, checks = reach_of(self.memo, roots, lambda: Checks(self._state, bound.checks))
-            items = [*items, json_of(["", "", reach])]
+            reach = reach_of(
+                self._name, self.memo, roots, lambda: Checks(self._state, bound.checks)
+            )
+            items = [*items, json_of(["", "", reach.digest]), *self.other_stores(reach.places)]
+            rest = digest_of(b",".join([self.memo.prefix, *items]))
+            marks = marks_of(self._name, rest, reach.formless)
+            items += [json_of(["", "", "", marks])] if marks else []
+            checks = reach.checks
         begun = blake2b(b"[" + b",".join(items), digest_size=16)
         before_arguments = begun.copy()
         before_arguments.update(b"," if items else b"")
@@ -212,7 +226,16 @@ def _is_global(path: str, function: object, terms: Terms) -> bool:
         if type(layer) is FunctionType and (name in layer.__globals__ or name in _names_in(layer)):
             return True
     modules = (each for each in sys.modules.copy().values() if type(each) is ModuleType)
-    return any(name in vars(each) and terms.program.has(each) for each in modules)
+    return any(_has_name(vars(each), name, is_own=terms.program.has(each)) for each in modules)
+
+
+def _has_name(space: Mapping[str, object], name: str, *, is_own: bool) -> bool:
+    """Return whether tracked code may find a name in a module, or in its functions' closures."""
+    if not is_own:
+        # A function may import Flask's `request` itself.
+        return name in space and is_per_context(type(space[name]))
+    functions = (each for each in [*space.values()] if type(each) is FunctionType)
+    return name in space or any(name in each.__code__.co_freevars for each in functions)
 
 
 def _names_in(function: FunctionType) -> set[str]:

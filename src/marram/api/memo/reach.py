@@ -11,7 +11,10 @@ code reads (uses.py), and the imports in that code:
     data                        its content; only the part that is read, as in RATES["de"]
     a subclass of data          its content, also if the class is a library's
     a library's code            its name, and the program's functions that it wraps
-    any other object            its class; nothing for a handle, a logger or a lock
+    a handle, a view, a queue   its store, unless that has the results; and its prefix or name
+    a logger, a lock            nothing
+    a global of each request    is refused (contexts.py)
+    any other object            its class, and a mark if it has replaced another (replaced.py)
 
 State (state.py) does not count, nor does a global that is only printed or logged.
 
@@ -39,13 +42,25 @@ from typing import Any, Final, NamedTuple
 from marram.api.codecs.declared import field_types, has_fields, is_model
 from marram.api.codecs.differences import SCALARS
 from marram.api.codecs.plain_classes import name_of
+from marram.api.memo.arrays import is_array, is_table
 from marram.api.memo.bound import SETTINGS, BoundForms, Memo, memo_of
 from marram.api.memo.checks import Checks
 from marram.api.memo.classes import annotation_form, settings_of
 from marram.api.memo.code import code_hash
-from marram.api.memo.forms import BY_REPR, NOTHING, Form, digest_of, json_of, package_of, state_of
+from marram.api.memo.contexts import Calls, Read, getter_of, is_per_context, is_thread_local
+from marram.api.memo.forms import (
+    BY_REPR,
+    NAMESPACES,
+    NOTHING,
+    Form,
+    digest_of,
+    json_of,
+    package_of,
+    state_of,
+)
 from marram.api.memo.layers import layers_of, wrapt_function_of
 from marram.api.memo.program import Program, imported
+from marram.api.memo.replaced import own_global_form
 from marram.api.memo.state import (
     CONTAINERS,
     MISSING,
@@ -64,10 +79,12 @@ _logger = logging.getLogger("marram.memo")
 
 _COLLECTIONS: Final = (*CONTAINERS, tuple, frozenset)
 _BUILT_IN_ROUTINES: Final = (type(abs), type(str.upper), type(str.__len__), type("".__len__))
-_NAMESPACES: Final = ("argparse.Namespace", "types.SimpleNamespace")
 _DJANGOS_SETTINGS: Final = "django.conf.LazySettings"
 _OF_PYDANTIC: Final = ("__pydantic_extra__", "__pydantic_private__")
 _CAPTURING: Final = "redirect_stdout"
+_GLOBALS: Final = Use(True, "globals")
+# The walk knows all that an object inherits from the classes of these packages.
+_KNOWN_BASES: Final = ("abc", "builtins", "collections", "contextlib", "enum", "typing", *BY_REPR)
 # An object of one of these classes, or of a subclass, has its content in these attributes.
 _PARTS: Final = {
     "builtins.classmethod": ("__func__",),
@@ -96,20 +113,34 @@ class _Body(NamedTuple):
 class _Known:
     """What the walks have found out so far. It only grows.
 
+    handed: the state that some code sets for other code (Uses.handed).
     attributes: the names of the attributes that some code reads.
     read_by_text: the id() of each object or module of which any attribute may be read.
     """
 
     ignored: set[str]
     state: set[Place] = field(default_factory=set)
+    handed: set[Place] = field(default_factory=set)
     attributes: set[str] = field(default_factory=set)
     read_by_text: set[int] = field(default_factory=set)
 
 
+class Reach(NamedTuple):
+    """The hash of a function's reach, in hex, and the checks of all that it has read.
+
+    places, formless: as in BoundForms. They are not in the hash.
+    """
+
+    digest: str
+    checks: Checks
+    places: list[tuple[str, int]]
+    formless: list[tuple[str, object]]
+
+
 def reach_of(
-    memo: Memo, roots: Sequence[object], new_checks: Callable[[], Checks]
-) -> tuple[str, Checks]:
-    """Return the hash of a function's reach, in hex, and the checks of all that it has read.
+    name: str, memo: Memo, roots: Sequence[object], new_checks: Callable[[], Checks]
+) -> Reach:
+    """Return a function's reach. Raises InvalidType if the function reads a global of each request.
 
     roots: further functions, classes and modules that the function is given.
     """
@@ -118,20 +149,33 @@ def reach_of(
         walk = _Walk(memo.program, known, checks := new_checks())
         form = walk.of_all(memo, sorted(roots, key=_label))
         if walk.is_final():
-            names = ", ".join(sorted(walk.globals)) or "none"
-            _logger.debug("the globals in the keys of %s: %s", memo.prefix.decode(), names)
-            return digest_of(json_of(form)), checks
+            break
+    filled = known.state - known.handed
+    reads = [read for read in walk.calls.reads() if not read.is_filled(filled, known.attributes)]
+    if reads and memo.key is not None:
+        of_key = _Walk(memo.program, _Known(set()), Checks())
+        of_key.of(memo.key, "key")
+        of_key.of_all(memo._replace(function=memo.key, ignored_globals=set()), ())
+        in_key = {id(read.holder) for read in of_key.calls.reads()}
+        reads = [read for read in reads if id(read.holder) not in in_key]
+    if reads:
+        raise reads[0].refusal(name)
+    names = ", ".join(sorted(walk.globals)) or "none"
+    _logger.debug("the globals in the keys of %s: %s", memo.prefix.decode(), names)
+    return Reach(digest_of(json_of(form)), checks, walk.places, walk.formless)
 
 
 class _Walk(BoundForms):
     """Makes the forms of all nodes once.
 
     globals: the names of the globals that have counted.
+    calls: which nodes read a global of each request.
     """
 
     def __init__(self, program: Program, known: _Known, checks: Checks) -> None:
         super().__init__(frozenset())
         self.globals: set[str] = set()
+        self.calls = Calls()
         self._program = program
         self._known = known
         self._check = checks
@@ -159,7 +203,8 @@ class _Walk(BoundForms):
             if self._program.has(root):
                 forms.append(self._node(_Body(root) if type(root) is FunctionType else root, ""))
         # The list grows while it is walked.
-        for node, path in self._nodes:
+        for number, (node, path) in enumerate(self._nodes):
+            self.calls.node = number
             forms.append(self._describe(node, path))
         return _short(forms)
 
@@ -183,11 +228,17 @@ class _Walk(BoundForms):
         if kind is int:
             # JSON would refuse an int with very many digits.
             return ["int", hex(value)]
+        if (getter := getter_of(value)) is not None:
+            return self._of_context(value, getter, path)
+        if is_per_context(kind):
+            self._note_read(value, None, path)
+            if not self._is_own_class(kind):
+                return ["object", name_of(kind)]
         if kind is FunctionType or (_is_code(value) and self._program.has(value)):
             return self._node(value, path)
         if issubclass(kind, type):
             return ["class", name_of(value)]
-        if self._is_own_class(kind) or name_of(kind) in _NAMESPACES:
+        if self._is_own_class(kind) or name_of(kind) in NAMESPACES:
             return self._node(value, path)
         if kind is MethodType:
             self._methods.note_call(_label(layers_of(value)[-1]).rpartition(".")[2])
@@ -196,22 +247,35 @@ class _Walk(BoundForms):
                 return ["object", name_of(kind)]
             if issubclass(kind, _COLLECTIONS) and package_of(kind) in ("builtins", "collections"):
                 return self._collection(value, path)
+            if is_array(kind) or is_table(kind):
+                self._check.content(value, path)
             return super().of(value, path)
         except Exception as error:
             # A proxy that is not bound may raise anything.
             if is_alarm(error):
                 raise
             check_stack()
-            return ["object", name_of(kind)]
+            return self._formless(value, path)
+
+    def _of_context(self, value: Any, getter: Callable[[], object], path: str) -> Form:
+        """Return the form of `current_app`, or of a translation in the active language."""
+        present = self._check.context(getter)
+        # A lazy text of Django's keeps its message in _args.
+        own = _label(value), vars(value).get("_args") if not is_per_context(type(value)) else None
+        return NOTHING if present is MISSING else self.of((*own, present), path)
+
+    def _formless(self, value: object, path: str) -> Form:
+        self.formless.append((path, value))
+        return ["object", name_of(type(value))]
 
     def _collection(self, value: Any, path: str, base: type | None = None) -> Form:
         """Return the form of a container's content. base: its built-in class, for a subclass."""
         kind = base or type(value)
-        if id(value) in self._open or not self._counts(value, None, path):
+        if id(value) in self._open or not self._items_count(value, path):
             return NOTHING
         has_state = id(value) in self._with_state
         if issubclass(kind, CONTAINERS) and not has_state:
-            self._check.content(value)
+            self._check.content(value, path)
         self._open.add(id(value))
         try:
             # The copies are atomic, so another thread may change the container meanwhile.
@@ -252,7 +316,7 @@ class _Walk(BoundForms):
         return [self.of(item, path) for item in sorted(items, key=self._sort_key)]
 
     def _sort_key(self, item: object) -> bytes:
-        walk = _Walk(self._program, _Known(set()), Checks({}))
+        walk = _Walk(self._program, _Known(set()), Checks())
         walk._open = self._open
         form = walk.of(item, "")
         nodes = [
@@ -274,17 +338,27 @@ class _Walk(BoundForms):
         form: list[Form] = ["object", name_of(kind)]
         if inherited := self._inherited(value, path):
             return form + inherited
-        if package_of(kind) == "pandas" and kind.__name__ in ("DataFrame", "Series"):
-            table = value.to_frame() if kind.__name__ == "Series" else value
-            rows = sys.modules["pandas"].util.hash_pandas_object(table, categorize=False)
-            return [*form, ascii([*table.dtypes.items()]), digest_of(rows.to_numpy().tobytes())]
+        if is_table(kind):
+            return [*form, *self._table(value.to_frame() if value.ndim == 1 else value, path)]
+        if is_array(kind):
+            # It is an array of Python's objects.
+            return [*form, self._unchecked(value.tolist(), path)]
         if package_of(kind) == "operator":
             return [*form, self.of(value.__reduce__()[1], path)]
         if kind in _BUILT_IN_ROUTINES:
             return [*form, _label(value), self.of(getattr(value, "__self__", None), path)]
         if callable(value) or hasattr(kind, "__get__"):
             form += [self.of(each, path) for each in _held_by(value) if self._leads_home(each)]
-        return form
+        return form if len(form) > 2 else self._formless(value, path)
+
+    def _table(self, table: Any, path: str) -> list[Form]:
+        types = ascii([*table.dtypes.items()])
+        try:
+            rows = sys.modules["pandas"].util.hash_pandas_object(table, categorize=False)
+        except (TypeError, ValueError):
+            # Some cells are lists.
+            return [types, self._unchecked(table.to_dict("split"), path)]
+        return [types, digest_of(rows.to_numpy().tobytes())]
 
     def _inherited(self, value: Any, path: str) -> list[Form]:
         """Return the forms of what an object holds through its bases, if it extends dict, say."""
@@ -311,6 +385,7 @@ class _Walk(BoundForms):
         if key not in self._numbers:
             self._numbers[key] = len(self._nodes)
             self._nodes.append((value, path))
+        self.calls.link(self._numbers[key])
         return ["node", self._numbers[key]]
 
     def _describe(self, node: Any, path: str) -> Form:
@@ -329,7 +404,9 @@ class _Walk(BoundForms):
         code, space = self._check.code(function), function.__globals__
         uses = uses_of(code)
         self._known.state.update(changed_by(function))
+        self._known.handed.update(changed_by(function, uses.handed))
         self._known.attributes |= uses.attributes
+        self.calls.note_code(uses)
         self._methods.note_code(function)
         if _CAPTURING in code.co_names:
             self._known.attributes.add(_CAPTURING)
@@ -337,7 +414,25 @@ class _Walk(BoundForms):
         for use in self._reads(function):
             if use.is_global:
                 forms.append(self._part(space, ((use.name,), *use.steps), "", function))
+        if _GLOBALS in uses.reads:
+            forms.append(self._any_global(space, code.co_consts))
         return [*forms, *(self._import(each, function) for each in uses.imports)]
+
+    def _any_global(self, space: dict[str, Any], constants: Iterable[object]) -> Form:
+        """Return the forms of what `globals()[name]` may find.
+
+        For `"step_" + name`, those are the names with that prefix. Otherwise they are the module's
+        functions, classes and upper-case constants.
+        """
+        self._check.length(space)
+        items = sorted(space.copy().items())
+        prefixes = tuple(c for c in constants if type(c) is str and c.lstrip("_").endswith("_"))
+        names = [name for name, _ in items if name.startswith(prefixes) and name[:2] != "__"] or [
+            name
+            for name, value in items
+            if (name.isupper() and value is not space) or self._leads_home(value)
+        ]
+        return [[name, self._part(space, ((name,),), "")] for name in names]
 
     def _reads(self, function: FunctionType) -> Iterable[Use]:
         uses = uses_of(function.__code__)
@@ -401,16 +496,29 @@ class _Walk(BoundForms):
             if _is_generated(value):
                 forms.append(key)
             elif not is_record and self._counts(kind, key, f"{name}.{key}"):
-                form = self.of(value, f"{name}.{key}")
-                # Libraries add objects to a class later on, as Django does for each relation.
-                if form != ["object", name_of(type(value))]:
-                    self._check.variable(space, key, kind)
-                    forms.append([key, form])
+                forms += self._member(kind, key, value)
         if has_fields(kind):
             for key, hint in field_types(kind, include_extras=True).items():
                 forms.append([key, annotation_form(hint, named)])
             forms.append(self._unchecked(settings_of(kind), name))
         return [*forms, self._docstring(kind)]
+
+    def _member(self, kind: type, name: str, value: object) -> list[Form]:
+        is_descriptor, count = hasattr(type(value), "__get__"), len(self.formless)
+        # A library may call a method that overrides one of its own. A model's save() is not called
+        # in order to compute something, and often reads the request's user.
+        overrides = (name in vars(base) for base in kind.__mro__ if not self._is_own_class(base))
+        is_implicit = name.startswith("__") or (name not in ("delete", "save") and any(overrides))
+        self.calls.method = "" if is_implicit else name
+        form = self.of(value, f"{kind.__qualname__}.{name}")
+        self.calls.method = ""
+        # Libraries add objects to a class later on, as Django does for each relation.
+        is_formless = form == ["object", name_of(type(value))]
+        if is_formless and (is_descriptor or not self._is_read(id(kind), name)):
+            del self.formless[count:]
+            return []
+        self._check.variable(vars(kind), name, kind)
+        return [] if is_formless else [[name, form]]
 
     def _docstring(self, owner: FunctionType | type) -> Form:
         """Return a docstring if it can affect a result, as when it serves as a prompt."""
@@ -437,9 +545,12 @@ class _Walk(BoundForms):
             forms += self._inherited(value, path)
             names = getattr(kind, "__struct_fields__", ())
             attributes |= {name: getattr(value, name) for name in names}
-            attributes |= () if _is_thread_local(kind) else state_of(value)
-        if has_fields(kind) or name_of(kind) in _NAMESPACES:
+            attributes |= () if is_thread_local(kind) else state_of(value)
+        if has_fields(kind) or name_of(kind) in NAMESPACES:
             self._known.read_by_text.add(id(value))
+        elif not all(self._is_own_class(b) or package_of(b) in _KNOWN_BASES for b in kind.__mro__):
+            # A library's base class may keep more in it, such as the weights of a model.
+            self._formless(value, path)
         return forms + self._attributes(value, attributes, path)
 
     def _attributes(self, owner: object, attributes: Mapping[str, object], path: str) -> list[Form]:
@@ -464,16 +575,25 @@ class _Walk(BoundForms):
         """
         for step in steps:
             name = step if isinstance(step, str) else "".join(step)
+            if path and is_per_context(type(value)):
+                if (getter := getter_of(value)) is None:
+                    self._note_read(value, name or None, path)
+                    return self._node(value, path) if self._is_own_class(type(value)) else NOTHING
+                if (value := self._check.context(getter)) is MISSING:
+                    break
             is_global = not path or (issubclass(type(value), ModuleType) and name == step)
             space = self._space(value, step) if path else value
             if space is None:
                 break
-            owner, path = space if is_global else value, f"{path}.{name}".lstrip(".")
+            owner, parent = space if is_global else value, path
+            path = f"{path}.{name}".lstrip(".")
             is_ignored = is_global and name in self._known.ignored
             # A script has the name __mp_main__ in the children of multiprocessing.
-            if is_ignored or name == "__name__" or not self._counts(owner, name, path):
+            if is_ignored or name == "__name__":
                 return NOTHING
-            if not is_global and type(step) is tuple and not self._counts(owner, None, path):
+            if not self._counts(owner, name, path):
+                return own_global_form(space, name, self._check) if is_global else NOTHING
+            if not is_global and type(step) is tuple and not self._items_count(owner, parent):
                 return NOTHING
             if name_of(type(value)) == _DJANGOS_SETTINGS:
                 self._check.attribute(value, name, space[name])
@@ -495,13 +615,14 @@ class _Walk(BoundForms):
             is_dict = issubclass(kind, dict) and kind.__getitem__ is dict.__getitem__
             return value if step and is_dict and step[0] in value else None
         if issubclass(kind, ModuleType):
-            return vars(value) if self._program.has(value) else None
+            space = object.__getattribute__(value, "__dict__")
+            return vars(value) if self._program.has(value) or _varies(space.get(step)) else None
         if name_of(kind) == _DJANGOS_SETTINGS and step.isupper():
             with ignoring(Exception):  # the settings are not configured, or lack this name
                 return {step: getattr(value, step)}
         # An object with __getattr__() may store an attribute when it is first read.
         is_lazy = hasattr(kind, "__getattr__") and not is_model(kind)
-        is_computed = type(kind.__getattribute__) is FunctionType or _is_thread_local(kind)
+        is_computed = type(kind.__getattribute__) is FunctionType
         if is_lazy or is_computed or hasattr(type(getattr_static(kind, step, None)), "__get__"):
             return None
         space = {} if issubclass(kind, type) else getattr(value, "__dict__", {})
@@ -511,7 +632,9 @@ class _Walk(BoundForms):
 
     def _import(self, statement: Import, function: FunctionType) -> Form:
         if (full_name := self._program.own_module(statement.module, function.__globals__)) is None:
-            return NOTHING
+            space = getattr(sys.modules.get(statement.module), "__dict__", {})
+            names = (name for name in statement.names if _varies(space.get(name)))
+            return [self._part(space, ((name,),), "") for name in names] or NOTHING
         if (module := imported(full_name)) is None:
             # The import may succeed later, as when it has failed because it is circular.
             self._check.variable(sys.modules, full_name)
@@ -533,6 +656,19 @@ class _Walk(BoundForms):
             return False
         self._counted.add((id(owner), name))
         return True
+
+    def _items_count(self, container: object, path: str) -> bool:
+        """Like _counts(), for all items. A dict that is state counts if other code replaces it."""
+        is_state = (id(container), None) in self._known.state
+        if is_state and issubclass(type(container), dict) and path not in self._known.ignored:
+            self._formless(container, path)
+        return self._counts(container, None, path)
+
+    def _note_read(self, holder: object, name: str | None, path: str) -> None:
+        """Record that the present node reads a value of the request, task or thread."""
+        if path not in self._known.ignored and f"{path}.{name}" not in self._known.ignored:
+            is_method = name is not None and callable(getattr_static(type(holder), name, None))
+            self.calls.link(Read(holder, None if is_method else name, path))
 
     def _is_read(self, owner: int, name: str | None) -> bool:
         """Return whether some code may read an attribute of the object with the id() `owner`."""
@@ -571,7 +707,7 @@ class _Walk(BoundForms):
 
     def _unchecked(self, made: object, path: str) -> Form:
         """Return the form of a value that was made for this walk, and so needs no check."""
-        check, self._check = self._check, Checks({})
+        check, self._check = self._check, Checks()
         try:
             return self.of(made, path)
         finally:
@@ -621,9 +757,9 @@ def _is_lazy_proxy(value: object) -> bool:
     return poses and package_of(kind) != "celery" and wrapt_function_of(value) is None
 
 
-def _is_thread_local(kind: type) -> bool:
-    # gevent and eventlet have a class of their own.
-    return any(base.__name__ in ("_local", "local") for base in kind.__mro__)
+def _varies(value: object) -> bool:
+    """Return whether what a library's global stands for differs between requests or threads."""
+    return is_per_context(type(value)) or getter_of(value) is not None
 
 
 def _held_by(value: Any) -> Iterator[object]:

@@ -54,11 +54,15 @@ def defaults_of(function: FunctionType) -> dict[str, object]:
     return dict(zip(names, reversed(given), strict=False)) | (function.__kwdefaults__ or {})
 
 
-def changed_by(function: FunctionType) -> Iterator[Place]:
-    """Yield what a function changes through its globals, its closure and its defaults."""
+def changed_by(function: FunctionType, among: Set[Use] | None = None) -> Iterator[Place]:
+    """Yield what a function changes through its globals, its closure and its defaults.
+
+    among: some of its changes; by default all.
+    """
+    changes = uses_of(function.__code__).changes if among is None else among
     # This method runs when a subclass is defined, so what it registers is an input.
     is_input = function.__name__ == "__init_subclass__"
-    for use in () if is_input else uses_of(function.__code__).changes:
+    for use in () if is_input else changes:
         if use.is_global:
             yield from _places(function.__globals__, ((use.name,), *use.steps))
         elif (cell := cells_of(function).get(use.name)) is None:

@@ -40,7 +40,8 @@ _WITH_KEY: Final = ("get", "pop", "setdefault")
 _BY_TEXT: Final = frozenset(("__dict__", "attrgetter", "getattr", "getmembers", "vars"))
 _LOGGERS: Final = ("log", "logger", "logging")
 _LEVELS: Final = ("critical", "debug", "error", "exception", "info", "log", "warning")
-_CLOCKS: Final = ("monotonic", "now", "perf_counter", "time", "total_seconds", "utcnow")
+# A statement that logs may call these without arguments: clocks, and a ContextVar's get().
+_HARMLESS: Final = ("get", "monotonic", "now", "perf_counter", "time", "total_seconds", "utcnow")
 
 
 class Use(NamedTuple):
@@ -64,6 +65,8 @@ class Uses(NamedTuple):
     reads: the globals and closure variables that it reads, in the order of the code.
     logged: those that it reads only in order to print or log them.
     changes: the globals, closure variables and parameters that it assigns or changes in place.
+    handed: the changes that keep a value for other code: they store a parameter, or this code does
+        not read their variable.
     attributes: the names of the attributes that it reads, on any object.
     reads_by_text: whether it may read further attributes, as with getattr().
     """
@@ -71,6 +74,7 @@ class Uses(NamedTuple):
     reads: tuple[Use, ...]
     logged: tuple[Use, ...]
     changes: frozenset[Use]
+    handed: frozenset[Use]
     attributes: frozenset[str]
     imports: tuple[Import, ...]
     reads_by_text: bool
@@ -83,6 +87,7 @@ def uses_of(code: CodeType) -> Uses:
     reads: list[Use] = []
     logged: list[Use] = []
     changes: list[Use] = []
+    handed: set[Use] = set()
     attributes: set[str] = set()
     imports: list[Import] = []
     log_end = 0
@@ -97,6 +102,18 @@ def uses_of(code: CodeType) -> Uses:
         elif (variable := _variable(op)) is not None:
             read, change = _follow(variable, ops, at + 1)
             changes += [change] if change else []
+            if (
+                change
+                and "LOAD_FAST" in ops[at - 1].opname
+                and ops[at - 1].argval in _parameters(code)
+            ):
+                handed.add(change)
+            if read is not None and (step := _named_step(ops, at, len(read.steps))) is not None:
+                read = read._replace(steps=(*read.steps, step))
+                # With a constant name, getattr() reads no other attribute.
+                if isinstance(step, str) and at >= log_end:
+                    attributes.add(step)
+                    reads.pop()
             if read is not None:
                 (logged if at < log_end else reads).append(read)
                 if at >= log_end and _is_output(read):
@@ -106,12 +123,16 @@ def uses_of(code: CodeType) -> Uses:
         reads += inner.reads
         logged += inner.logged
         changes += _of_outer(inner.changes, nested)
+        handed |= inner.handed
         attributes |= inner.attributes
         imports += inner.imports
+    read_names = {use.name for use in reads}
+    handed.update(use for use in changes if use.name not in read_names)
     return Uses(
         _of_outer(reads, code),
         _of_outer(logged, code),
         frozenset(_lasting(changes, code, ops)),
+        frozenset(_of_outer(handed, code)),
         frozenset(attributes),
         tuple(dict.fromkeys(imports)),
         not _BY_TEXT.isdisjoint(attributes.union(each.name for each in reads)),
@@ -164,18 +185,41 @@ def _follow(use: Use, ops: Sequence[dis.Instruction], at: int) -> tuple[Use | No
             continue
         if (end := _subscript(ops, at)) is None:
             return use, None
-        is_constant = end == at + 1 and op.opname == "LOAD_CONST" and type(op.argval) is str
+        is_constant = end == at + 1 and _is_text(op)
         use, at = further((op.argval,) if is_constant else ANY_KEY), end + 1
         if not ops[end].opname.startswith("BINARY"):
             return None, use
 
 
-def _begins_with_key(ops: Sequence[dis.Instruction]) -> bool:
-    """Return whether these instructions pass a constant str, and at most a simple default."""
-    if ops[0].opname != "LOAD_CONST" or type(ops[0].argval) is not str:
+def _named_step(ops: Sequence[dis.Instruction], at: int, count: int) -> Step | None:
+    """Return the step in `getattr(value, "name")` or `"name" in value`.
+
+    at: the index of the instruction that loads the value's variable.
+    count: the number of steps from the variable to the value.
+    """
+    before, end = ops[at - 1], at + 1 + count
+    if end + 1 >= len(ops) or any(op.opname not in _LOADS_ATTRIBUTE for op in ops[at + 1 : end]):
+        return None
+    if ops[end].opname == "CONTAINS_OP" and not ops[at].is_jump_target and _is_text(before):
+        return (before.argval,)
+    if before.opname != "LOAD_GLOBAL" or before.argval not in ("getattr", "hasattr"):
+        return None
+    return ops[end].argval if _begins_with_key(ops[end : end + 3], given=1) else None
+
+
+def _is_text(op: dis.Instruction) -> bool:
+    return op.opname == "LOAD_CONST" and type(op.argval) is str
+
+
+def _begins_with_key(ops: Sequence[dis.Instruction], given: int = 0) -> bool:
+    """Return whether these instructions pass a constant str, and at most a simple default.
+
+    given: the number of arguments before them.
+    """
+    if not _is_text(ops[0]):
         return False
     count = 2 if ops[1].opname.startswith("LOAD_") else 1
-    return ops[count].opname in ("PRECALL", "CALL") and ops[count].arg == count
+    return ops[count].opname in ("PRECALL", "CALL") and ops[count].arg == given + count
 
 
 def _subscript(ops: Sequence[dis.Instruction], start: int) -> int | None:
@@ -212,7 +256,7 @@ def _end_of_output(code: CodeType, ops: Sequence[dis.Instruction], start: int) -
         # With file=, print() may write into a part of the result.
         constant = code.co_consts[op.arg or 0] if op.opcode in dis.hasconst else None
         has_file = type(constant) is tuple and "file" in constant
-        is_other_call = op.opname.startswith("CALL") and (op.arg or last_name not in _CLOCKS)
+        is_other_call = op.opname.startswith("CALL") and (op.arg or last_name not in _HARMLESS)
         if has_file or is_other_call or op.opcode in dis.hasjrel or "STORE" in op.opname:
             break
         last_name = op.argval if op.opcode in dis.hasname else last_name
@@ -226,9 +270,13 @@ def _of_outer(uses: Iterable[Use], code: CodeType) -> tuple[Use, ...]:
     )
 
 
+def _parameters(code: CodeType) -> set[str]:
+    return set(code.co_varnames[: code.co_argcount + code.co_kwonlyargcount])
+
+
 def _lasting(changes: list[Use], code: CodeType, ops: Sequence[dis.Instruction]) -> Iterator[Use]:
     """Yield the changes that outlast a call."""
-    parameters = set(code.co_varnames[: code.co_argcount + code.co_kwonlyargcount])
+    parameters = _parameters(code)
     # After `options = dict(options)`, a change no longer reaches the argument.
     for op in ops:
         if op.opname.startswith(("STORE_FAST", "STORE_DEREF")):
