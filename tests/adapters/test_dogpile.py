@@ -77,3 +77,11 @@ def test_a_thread_that_has_lost_the_mutex_does_not_release_it_for_the_next_one(t
         assert backend.get_mutex("k").locked()
         mutex.release()
         assert not mutex.locked()
+
+
+def test_the_backend_writes_beside_a_transaction_of_another_handle(tmp_path):
+    region = make_region().configure("marram", arguments={"directory": str(tmp_path)})
+    with marram.open(tmp_path, shared=True) as db, db.transaction():
+        assert region.get_or_create("k", lambda: 1) == region.get("k") == 1
+        with pytest.raises(marram.InvalidArgument, match="not part of it"):
+            region.get_or_create("other", lambda: db.put(b"k", b"1"))

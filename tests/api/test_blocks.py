@@ -62,6 +62,26 @@ def test_a_block_that_a_wrapper_has_entered_refuses(db, kind):
     assert db.increment(b"k") == 1
 
 
+@pytest.mark.parametrize("where", ["directory", "server"])
+def test_a_block_refuses_the_writes_of_a_second_handle_on_its_store(db, where, kind, tmp_path):
+    with contextlib.ExitStack() as stack:
+        if where == "server":
+            url = url_of(stack.enter_context(Running(config_for(tmp_path / "served"))))
+            one, two = (stack.enter_context(marram.connect(url)) for _ in range(2))
+        else:
+            paths = tmp_path / "shared", f"{tmp_path}/./shared"
+            one, two = (stack.enter_context(marram.open(at, shared=True)) for at in paths)
+        with getattr(one, kind)() as t:
+            for write in (lambda: two.queue("mail").put("x"), lambda: two.put(b"k", b"1")):
+                with refused():
+                    write()
+            two.dict("d").on(t).put("joined", 1)
+            with two.lock("x"), two.batch() as beside:
+                beside.put(b"beside", b"1")
+            db.put(b"another store", b"1")
+        assert (two.get_many([b"k", b"beside"]), two.dict("d")["joined"]) == ([None, b"1"], 1)
+
+
 def test_a_generator_s_block_refuses_its_own_writes_and_not_its_consumer_s(db, kind):
     @contextlib.contextmanager
     def wrapped():

@@ -246,13 +246,12 @@ def test_the_writes_of_a_memoized_function_itself_are_refused(db):
 
 
 @needs("keyspaces")
-def test_a_block_guards_its_own_keyspace(db):
+def test_a_block_guards_every_keyspace(db):
     async def program(db):
         async def body(t):
-            await done(db.keyspace(1).put(b"k", b"1"))
-            assert await done(db.keyspace(1).delete(b"k"))
-            with pytest.raises(marram.InvalidArgument, match="not part of it"):
-                await done(db.keyspace(0).put(b"k", b"1"))
+            for other in (db.keyspace(1), db.keyspace(0)):
+                with pytest.raises(marram.InvalidArgument, match="not part of it"):
+                    await done(other.put(b"k", b"1"))
 
         await inside(db, "transaction", body)
 

@@ -5,13 +5,14 @@
 
 A block is the `with` statement of a transaction or a batch, or a function that run() calls. It
 belongs to the thread, task or greenlet that has entered it, also by way of @contextmanager or an
-ExitStack, and it guards the keyspace of its handle. These writes go on:
+ExitStack, and it guards its store, through every handle and keyspace. These writes go on:
 
 * Those of other threads, tasks and processes.
 * Those of a signal handler, a finalizer or a logging handler.
 * Those of a generator's consumer, while the generator is suspended in the block. A test is the
   consumer of its pytest fixture.
 * What memoize(), locks and taken jobs write for themselves.
+* What an adapter writes through a handle that it has opened itself.
 * The commit of another transaction or batch. That is how a program writes beside a block.
 
 Rule check-each-write: each method of a handle that writes calls check_write() before it changes
@@ -34,7 +35,7 @@ from typing import Final, Protocol, TypeAlias, TypeVar
 from weakref import ref
 
 from marram.api.handles.callers import BlockCaller, is_in, stack
-from marram.api.handles.places import Placed
+from marram.api.handles.places import Placed, is_same_store
 from marram.errors import InvalidArgument
 from marram.foundation.env.forks import fork_count
 
@@ -44,6 +45,7 @@ Statement: TypeAlias = ref[MethodType]
 """The bound __exit__() of a `with` statement, which Python keeps until the statement ends."""
 
 _RECIPES: Final = ("marram.api.locks.", "marram.api.memo.", "marram.api.recipes.leases")
+_OPENERS: Final = (*_RECIPES, "marram.adapters.")
 
 OPEN: Final[set[ref[Block]]] = set()
 """This process's blocks that have not ended. Only its transaction or batch keeps a block alive."""
@@ -55,13 +57,15 @@ _entered: Final[ContextVar[tuple[ref[Block], ...]]] = ContextVar("marram_blocks"
 class Block(BlockCaller):
     """An open block. It begins on the caller's thread or task, and lasts until end()."""
 
-    __slots__ = ("__weakref__", "_db", "_forks", "_kind", "_ref", "_statement")
+    __slots__ = ("__weakref__", "_db", "_forks", "_kind", "_ref", "_same", "_statement")
 
     def __init__(self, db: Placed, kind: str, statement: Statement | None) -> None:
         """kind: "transaction" or "batch". statement: the block also ends with it."""
         super().__init__()
         self._db = db
         self._kind = kind
+        # For each place of another handle that has written, this says whether it is the same store.
+        self._same: dict[str, bool] = {}
         # hasattr() binds __exit__() too, and leaves a reference that is dead already.
         self._statement = statement if statement and statement() else None
         self._forks = fork_count()
@@ -81,14 +85,14 @@ class Block(BlockCaller):
 
         A closed handle is left to raise Closed.
         """
+        is_own = db._resource is self._db._resource
         if (
-            db._resource is self._db._resource
-            and self.is_calling()
+            self.is_calling()
+            and (is_own or self._guards(db._place[0]))
             and (self._statement is None or self._statement() is not None)
-            and db._place[1] == self._db._place[1]
-            and not db._resource.is_closing
+            and not (db._resource.is_closing or self._db._resource.is_closing)
             and self._forks == fork_count()
-            and not _is_for_recipe()
+            and not _is_written_by(_RECIPES if is_own else _OPENERS)
             and self.is_inside()
             and not _is_in_hook()
         ):
@@ -97,10 +101,15 @@ class Block(BlockCaller):
                 f"this write is inside a {kind}, but not part of it, so it would stay if the "
                 f"{kind} failed; nothing was changed. To join the {kind} `{name}`, write "
                 f"`{name}.put(key, value)`, `view.on({name}).put(key, value)` or "
-                f"`queue.put(job, on={name})`. Make any other write, such as a collection's, after "
-                "the block. To write beside the block on purpose, use a batch of its own: "
-                "`with db.batch() as beside: beside.put(key, value)`"
+                f"`queue.put(job, on={name})`. Make any other write, such as a collection's or "
+                "another keyspace's, after the block. To write beside the block on purpose, use a "
+                "batch of its own: `with db.batch() as beside: beside.put(key, value)`"
             )
+
+    def _guards(self, place: str) -> bool:
+        if place not in self._same:
+            self._same[place] = is_same_store(place, self._db._place[0])
+        return self._same[place]
 
 
 class _Entered(Protocol):
@@ -131,17 +140,17 @@ def notes_statement(method: F) -> F:
 
 
 def check_write(db: Placed) -> None:
-    """Raise InvalidArgument if the caller is inside a block on this handle's keyspace."""
+    """Raise InvalidArgument if the caller is inside a block on this handle's store."""
     if OPEN:
         for each in _entered.get():
             if (block := each()) is not None and each in OPEN:
                 block.check(db)
 
 
-def _is_for_recipe() -> bool:
-    """Return whether a recipe writes, and not a function of the program that the recipe calls."""
+def _is_written_by(modules: tuple[str, ...]) -> bool:
+    """Return whether one of these modules writes, and not a program's function that it calls."""
     for frame in stack():
-        if is_in(frame, _RECIPES):
+        if is_in(frame, modules):
             return True
         if not is_in(frame, "marram."):
             break

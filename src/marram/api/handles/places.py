@@ -31,12 +31,17 @@ def check_place(on: object, db: Placed) -> None:
     if other is db or not _is_handle(other):
         return
     (here, keyspace), (there, other_keyspace) = db._place, other._place
-    if keyspace != other_keyspace or (here != there and resolved(here) != resolved(there)):
+    if keyspace != other_keyspace or not is_same_store(here, there):
         raise InvalidArgument(
             f"the transaction or batch is on {there!r}, keyspace {other_keyspace}, but the dict, "
             f"view or queue is on {here!r}, keyspace {keyspace}. Begin the transaction or batch on "
             "the same handle"
         )
+
+
+def is_same_store(here: str, there: str) -> bool:
+    """Return whether two directories or addresses name one store. It may read symbolic links."""
+    return here == there or resolved(here) == resolved(there)
 
 
 def _is_handle(thing: object) -> TypeGuard[Placed]:
