@@ -90,17 +90,36 @@ def as_request(call, *args):
     return contextvars.copy_context().run(call, *args)
 
 
-def test_a_new_request_does_not_pass_for_the_holder_that_was_told_of_its_loss(tmp_path):
-    with marram.open(tmp_path, durability="none") as db:
+@pytest.mark.parametrize("in_pool", [False, True])
+def test_a_new_request_does_not_pass_for_the_holder_that_was_told_of_its_loss(in_pool, tmp_path):
+    def request(*call):
+        return pool.submit(*call).result(DEADLINE_S) if in_pool else as_request(*call)
+
+    with ThreadPoolExecutor(1) as pool, marram.open(tmp_path, durability="none") as db:
         lock = db.lock("x")
-        assert as_request(lock.acquire)
+        assert request(lock.acquire)
         db.delete(lock.key)
         with pytest.raises(marram.LockLost):
-            as_request(lock.renew)
-        assert not as_request(lock.acquire, False)
+            request(lock.renew)
+        assert not request(lock.acquire, False)
         with pytest.raises(marram.LockLost):
-            as_request(lock.release)
-        assert as_request(lock.acquire, False)
+            request(lock.release)
+        assert request(lock.acquire, False)
+
+
+@pytest.mark.parametrize("is_shared", [True, False])
+def test_a_pool_s_next_call_waits_its_turn_but_no_call_waits_for_itself(is_shared, tmp_path):
+    with ThreadPoolExecutor(1) as pool, marram.open(tmp_path, durability="none") as db:
+        first = db.lock("x")
+        second = first if is_shared else db.lock("x")
+        assert pool.submit(first.acquire).result(DEADLINE_S)
+        waiting = pool.submit(second.acquire)
+        until(lambda: waiting.done() or db.count(ENTRIES) == 2, "the waiter to join")
+        first.release()
+        assert waiting.result(DEADLINE_S)
+        second.release()
+        with pytest.raises(marram.InvalidArgument, match="would wait for itself"):
+            pool.submit(lambda: first.acquire() and second.acquire()).result(DEADLINE_S)
 
 
 def test_a_holder_whose_second_acquire_has_failed_still_has_the_object(tmp_path):

@@ -9,7 +9,7 @@ from contextvars import copy_context
 import pytest
 
 import marram
-from marram.api.recipes.coroutines import finished
+from marram.api.recipes.coroutines import done, finished
 from tests.api.client.faces import Blocking
 from tests.polling import until
 from tests.server.serving import DEADLINE_S
@@ -138,7 +138,22 @@ def test_a_block_that_would_wait_for_itself_is_refused(db):
     assert db.count(ENTRIES) == 0
 
 
-@pytest.mark.parametrize(("is_shared", "copies"), [(True, True), (False, True), (False, False)])
+def test_a_wait_after_acquire_is_refused_although_the_holder_s_object_is_gone(db):
+    async def program(db):
+        assert await done(db.lock("x").acquire())
+        with pytest.raises(marram.InvalidArgument, match="would wait for itself"):
+            await done(db.lock("x").acquire())
+        assert not await done(db.lock("x").acquire(timeout=0))
+
+    if isinstance(db, Blocking):
+        db._loop.run(program(db._thing))
+    else:
+        finished(program(db._db))
+    assert db.count(ENTRIES) == 1
+
+
+@pytest.mark.parametrize("is_shared", [True, False])
+@pytest.mark.parametrize("copies", [True, False])
 def test_a_pools_thread_may_wait_for_a_lock_that_it_got_for_another_request(db, is_shared, copies):
     def dependency(lock):
         with lock:

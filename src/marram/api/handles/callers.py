@@ -4,6 +4,8 @@ Each thread, task and greenlet has its own context (contextvars), whatever libra
 request that asyncio.to_thread() or a web framework runs on a pool's thread. A task that is started
 has a copy with the same values, but a variable's token can be reset only in the original.
 
+The calls that a ThreadPoolExecutor runs on one thread share a context. Only their frames differ.
+
 Not here: what is refused (bypasses.py, and locks/aio_lock.py).
 Threading: any thread or task.
 """
@@ -12,6 +14,7 @@ from __future__ import annotations
 
 import inspect
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from types import FrameType
@@ -31,10 +34,12 @@ _probe: Final[ContextVar[None]] = ContextVar("marram_probe")
 class Caller:
     """The thread or task that has made this object."""
 
-    __slots__ = ("_token",)
+    __slots__ = ("_job", "_token")
 
-    def __init__(self) -> None:
+    def __init__(self, *, per_job: bool = False) -> None:
+        """per_job: each call that a ThreadPoolExecutor runs counts as another caller."""
         self._token = _probe.set(None)
+        self._job = _running_job() if per_job else None
 
     def is_calling(self) -> bool:
         """Return whether the present call comes from that thread or task."""
@@ -43,7 +48,11 @@ class Caller:
         except (ValueError, RuntimeError):
             return False
         self._token = _probe.set(None)
-        return True
+        return self._job is None or self._job in stack()
+
+    def is_inside(self) -> bool:
+        """Like is_calling(), but False for the consumer of a generator that yields in a block."""
+        return self.is_calling()
 
 
 class BlockCaller(Caller):
@@ -51,12 +60,12 @@ class BlockCaller(Caller):
 
     __slots__ = ("_generator",)
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, *, per_job: bool = False) -> None:
+        super().__init__(per_job=per_job)
         self._generator = _running_generator()
 
     def is_inside(self) -> bool:
-        """Like is_calling(), but False for the consumer of a generator that yields in the block."""
+        """See Caller."""
         return self.is_calling() and (self._generator is None or self._generator in stack())
 
 
@@ -91,6 +100,18 @@ def stack() -> Iterator[FrameType]:
 def is_in(frame: FrameType, modules: str | tuple[str, ...]) -> bool:
     """Return whether the name of a frame's module begins with one of `modules`."""
     return str(frame.f_globals.get("__name__")).startswith(modules)
+
+
+def _running_job() -> FrameType | None:
+    """Return the frame in which a ThreadPoolExecutor runs the present call, if one does."""
+    pool = sys.modules.get("concurrent.futures.thread")
+    if pool is None or threading.current_thread() is threading.main_thread():
+        return None
+    names = vars(pool)
+    frame: FrameType | None = sys._getframe(2)
+    while frame is not None and frame.f_globals is not names:
+        frame = frame.f_back
+    return frame
 
 
 def _running_generator() -> FrameType | None:

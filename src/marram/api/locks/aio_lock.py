@@ -14,7 +14,7 @@ Each acquire() appends an entry to the lock's queue in the store, and waits unti
   lock expires in between. Any thread or task may release it, and its other callers wait for that.
 * After renew() has reported a loss, the holder may acquire again without a release. Any other
   caller is refused if the release has not come a TTL after the report.
-* A wait without a limit is refused if the caller holds the object, or is in a block of the lock.
+* A wait without a limit is refused if the caller holds the lock, through whichever object.
 
 No lock can promise that its holder still has it while it works: a process may be paused for longer
 than the TTL and continue without noticing. So the protected resource should refuse a token that is
@@ -67,6 +67,7 @@ class _Entry:
 
     caller: the thread or task that has asked for the lock.
     block: the same if a `with` block has asked, until the release; otherwise None.
+    is_released: release() has been called.
     thread: the thread on which the lock was asked for.
     key: the entry's key; b"" until the store has assigned it.
     fresh_s: returns the seconds for which a step's reply still proves that the entry is alive.
@@ -81,6 +82,7 @@ class _Entry:
     def __init__(self, lease: Lease, caller: Caller) -> None:
         self.caller = caller
         self.block = caller if isinstance(caller, BlockCaller) else None
+        self.is_released = False
         self.thread = threading.current_thread()
         self.lease = lease
         self.owner = posix_env().random_bytes(8)
@@ -91,8 +93,8 @@ class _Entry:
         self.grace_s: Callable[[], float] = lambda: FOR_EVER_S
 
 
-_blocks: Final[WeakValueDictionary[tuple[object, ...], _Entry]] = WeakValueDictionary()
-"""The entry of each lock's latest `with` block, by fork_count(), the store and the lock's name."""
+_granted: Final[WeakValueDictionary[tuple[object, ...], _Entry]] = WeakValueDictionary()
+"""The entry that last got each lock in this process, by fork_count(), the store and the name."""
 
 
 class _Taken(Exception):
@@ -181,12 +183,13 @@ class AsyncLock:
 
         Raises InvalidArgument if the caller holds the lock, and would wait for itself for ever.
         """
-        return self._acquire_to_keep(Caller(), self._own_lost(), wait, timeout, blocking)
+        caller = Caller(per_job=True)
+        return self._acquire_to_keep(caller, self._own_lost(), wait, timeout, blocking)
 
     @like_async_def
     def renew(self) -> Coroutine[Any, Any, None]:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
-        return self._renew_for(Caller())
+        return self._renew_for(Caller(per_job=True))
 
     async def release(self) -> None:
         """Release the lock. Raises LockLost if it had expired, or was not held."""
@@ -194,16 +197,15 @@ class AsyncLock:
             # End the lease before pop(). Otherwise an interrupt between the two would leave a lease
             # that is renewed for ever.
             entry.lease.end()
-            entry.block = None
+            entry.block, entry.is_released = None, True
         if entry is None or self._holders.pop(fork_count(), None) is None:
             raise LockLost(f"lock {self.name!r} is not held by this object")
         await repeated_if_cancelled(partial(self._release, entry), self._db._is_async)
 
     async def __aenter__(self) -> Self:
-        entry = await self._acquire(self._timeout, BlockCaller(), self._own_lost())
+        entry = await self._acquire(self._timeout, BlockCaller(per_job=True), self._own_lost())
         if entry is None:
             raise Locked(f"lock {self.name!r} has another holder; try again later, or wait longer")
-        _blocks[fork_count(), self._db._place, self.name] = entry
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -267,7 +269,7 @@ class AsyncLock:
         timeout = self._timeout if timeout is NOT_GIVEN else timeout
         entry = await self._acquire(timeout, caller, lost)
         if entry is not None:
-            entry.lease.outlive_owner()
+            entry.lease.keep_owner(entry)
         return entry is not None
 
     async def _acquire(
@@ -291,6 +293,7 @@ class AsyncLock:
                 if lost and lost is self._entry():
                     self._holders.pop(forks, None)
                 if (held := self._holders.setdefault(forks, entry)) is entry:
+                    _granted[forks, self._db._place, self.name] = entry
                     return entry
                 # The holder has lost the lock. Until its release, other objects may have the lock.
                 await self._leave(entry, is_in_doubt=False)
@@ -314,10 +317,11 @@ class AsyncLock:
         held = self._entry()
         if held and held is not lost and (held.caller.is_calling() or self._stops_loop_of(held)):
             return True
-        other = _blocks.get((fork_count(), self._db._place, self.name))
-        if other is None or (block := other.block) is None:
+        other = _granted.get((fork_count(), self._db._place, self.name))
+        if other is None or other.is_released or other is lost:
             return False
-        return (block.is_inside() or self._stops_loop_of(other)) and await self._is_stored(other)
+        is_own = other.caller.is_inside() or self._stops_loop_of(other)
+        return is_own and await self._is_stored(other)
 
     def _stops_loop_of(self, held: _Entry) -> bool:
         """Return whether a wait would block an event loop on the thread of an entry's holder."""

@@ -13,7 +13,7 @@ which a blocked event loop delays; that is logged.
   From half its TTL on, a lease whose renewal is unanswered or has failed also gets urgent ones,
   each on a new connection.
 * A lease ends when its owner, such as a job, is garbage collected: the renewer has no reference to
-  the owner. That of a lock's acquire() does not (outlive_owner()).
+  the owner. That of a lock's acquire() does not (keep_owner()).
 * A `with` block ends only in the process that entered it. A child that is forked inside the block
   releases nothing.
 
@@ -59,7 +59,6 @@ class Lease:
     """Renews the TTL of one key at a time, until end()."""
 
     _kept: _Kept | None = None
-    _ends_with_owner = True
 
     def __init__(self, db: AnyHandle, ttl: float) -> None:
         """ttl: the seconds that the key outlives its owner, from checked_ttl()."""
@@ -105,9 +104,10 @@ class Lease:
         if self._kept is not None:
             self._kept.until_ns = None
 
-    def outlive_owner(self) -> None:
-        """Go on renewing after this object is garbage collected."""
-        self._ends_with_owner = False
+    def keep_owner(self, owner: object) -> None:
+        """Keep the object that has this lease alive until end(), so that the renewals go on."""
+        if self._kept is not None:
+            self._kept.owner = owner
 
     async def renew(self, key: bytes, *, waits: bool = False) -> bool:
         """Extend `key` to a full TTL from now; return False if it no longer exists.
@@ -127,10 +127,10 @@ class Lease:
         """Stop renewing. Idempotent."""
         if self._kept is not None:
             _renewer.leases.pop(self._kept, None)
+            self._kept.owner = None
 
     def __del__(self) -> None:
-        if self._ends_with_owner:
-            self.end()
+        self.end()
 
 
 def forget(db: AnyHandle) -> None:
@@ -156,6 +156,7 @@ class _Kept:
     asked_ns: when the loop was asked for a renewal; None once the loop has begun that renewal, or
     its delay was logged.
     urged_ns: when the last urgent renewal began.
+    owner: see Lease.keep_owner().
 
     alive_ns and until_ns use the handle's clock. The other times are real time.
     """
@@ -170,6 +171,7 @@ class _Kept:
     unless: Callable[[], bool] | None
     asked_ns: int | None = None
     urged_ns: float = -inf
+    owner: object = None
 
     @property
     def interval_ns(self) -> float:
