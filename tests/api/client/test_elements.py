@@ -22,6 +22,7 @@ from marram.api.handles.keyed import Keyed
 from marram.commands.call import Call
 from marram.server.control.table import TABLE
 from marram.testing import FakeClock
+from marram.server import app
 from tests.api.client.faces import APART, FACES, Blocking, Face, opened, url_of, url_of_user
 from tests.api.client.test_calls import REPLIES
 from tests.depth import deep
@@ -578,10 +579,17 @@ def test_an_intersection_in_place_is_one_step_and_keeps_the_time_to_live(blockin
     assert blocking.get(b"retained") is None
 
 
+def test_an_intersection_in_place_works_at_a_server_without_its_command(tmp_path, monkeypatch):
+    monkeypatch.setattr(app, "TABLE", {k: c for k, c in app.TABLE.items() if c.name != "sretain"})
+    with serving(tmp_path) as server, marram.connect(url_of(server)) as db:
+        found = db.set(b"set")
+        found.update([b"a", b"b"])
+        found &= {b"a", b"x"}
+        assert found.copy() == {b"a"}
+
+
 @pytest.mark.parametrize("obstacle", ["an ACL", "too many members"])
-def test_an_intersection_in_place_works_where_its_command_is_refused(
-    tmp_path, monkeypatch, obstacle
-):
+def test_an_intersection_in_place_that_cannot_be_atomic_is_refused(tmp_path, monkeypatch, obstacle):
     with serving(tmp_path) as server:
         url = url_of_user(server, ["+@all", "-sretain"] if obstacle == "an ACL" else ["+@all"])
         if obstacle == "too many members":
@@ -589,8 +597,9 @@ def test_an_intersection_in_place_works_where_its_command_is_refused(
         with marram.connect(url) as db:
             found = db.set(b"set")
             found.update([b"a", b"b", b"c", b"d"])
-            found &= {b"a", b"b", b"c", b"x"}
-            assert found.copy() == {b"a", b"b", b"c"}
+            with pytest.raises(marram.Error, match=r"'sretain'|is not atomic"):
+                found &= {b"a", b"b", b"c", b"x"}
+            assert len(found) == 4
 
 
 def test_threads_take_each_element_once(blocking):

@@ -47,7 +47,11 @@ def _in_parts(call: Call[T]) -> Call[T]:
     Raises Unsupported for SRETAIN, whose parts would remove each other's members.
     """
     if call.commands[0][0] == b"SRETAIN":
-        raise Unsupported(f"SRETAIN must not have more than {MAX_ARGUMENTS - 2} members")
+        raise Unsupported(
+            f"the operand of `&=` must not have more than {MAX_ARGUMENTS - 2} members at a server; "
+            "nothing was changed. `members -= members.copy() - other` has no limit, but is not "
+            "atomic"
+        )
     # The size is even, so that no pair of arguments is split.
     size = MAX_ARGUMENTS - 2
     parts = [

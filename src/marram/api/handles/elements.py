@@ -38,7 +38,7 @@ from marram.api.handles.element_methods import (
     SetMethods,
     SortedSetMethods,
 )
-from marram.errors import NotFound, ServerError, Unsupported
+from marram.errors import NotFound, ServerError
 
 T = TypeVar("T")
 
@@ -170,8 +170,10 @@ class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() returns
         kept = calls.members_of(members)
         try:
             self._run(calls.set_retain(self.key, kept))
-        except (ServerError, Unsupported):
-            # A server of 0.10.0 lacks SRETAIN, an ACL may refuse it, and its size is limited.
+        except ServerError as error:
+            # Only a server of 0.10.0, which lacks SRETAIN, gets two calls that are not atomic.
+            if not str(error).startswith("ERR unknown command"):
+                raise
             self.difference_update(self._run(calls.before_write(calls.set_copy(self.key))) - kept)
         return self
 
