@@ -15,8 +15,8 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
-from itertools import chain
 from pathlib import Path
+from functools import partial
 from typing import Any
 
 import pytest
@@ -32,6 +32,7 @@ from tests.polling import until
 from tests.server.serving import DEADLINE_S
 
 STORE: dict[str, Any] = {"linger": 0.1, "durability": "interval"}
+EVICTING: dict[str, Any] = {"linger": 0.1, "max_bytes": 1 << 30, "eviction": "lru"}
 
 
 def kill_owner(client: redis.Redis) -> None:
@@ -45,6 +46,15 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A directory that has an owner throughout."""
     path = tmp_path_factory.mktemp("redis") / "data"
     with marram.redis(path, store=STORE) as client:
+        client.ping()
+        yield path
+
+
+@pytest.fixture(scope="module")
+def evicting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """The same, with an owner at which CONFIG SET may choose any eviction."""
+    path = tmp_path_factory.mktemp("redis") / "data"
+    with marram.redis(path, store=EVICTING) as client:
         client.ping()
         yield path
 
@@ -115,10 +125,10 @@ def test_dockets_url_names_a_directory(data: Path) -> None:
     [("allkeys-lru", 10**9, True), ("allkeys-lru", 0, False), ("volatile-lru", 10**9, False)],
 )
 def test_docket_refuses_a_store_that_evicts_its_tasks(
-    data: Path, policy: str, limit: int, refuses: bool
+    evicting: Path, policy: str, limit: int, refuses: bool
 ) -> None:
     async def ping(**options: Any) -> None:
-        pool = connection_pool(f"marram://{data}?durability=interval", **options)
+        pool = connection_pool(f"marram://{evicting}?max_bytes=1gb&eviction=lru", **options)
         refusal = pytest.raises(marram.InvalidArgument, match="tasks are not written")
         # The second command must not find the refused connection in the pool.
         for _ in range(2):
@@ -126,14 +136,27 @@ def test_docket_refuses_a_store_that_evicts_its_tasks(
                 assert await redis.asyncio.Redis(connection_pool=pool).ping()
         await pool.aclose()
 
-    with marram.redis(data, store=STORE) as client:
-        before = client.config_get("maxmemory", "maxmemory-policy")
+    with marram.redis(evicting, store=EVICTING) as client:
         client.config_set("maxmemory", limit, "maxmemory-policy", policy)
-        try:
-            asyncio.run(ping(protocol=2))
-            asyncio.run(ping(protocol=3, decode_responses=True))
-        finally:
-            client.config_set(*chain(*before.items()))
+        asyncio.run(ping(protocol=2))
+        asyncio.run(ping(protocol=3, decode_responses=True))
+
+
+def test_config_set_turns_on_no_eviction_that_the_programs_have_not_agreed_to(data: Path) -> None:
+    refused = partial(pytest.raises, redis.ResponseError, match='"eviction": "(volatile-)?lru"')
+    with marram.redis(data, store=STORE) as client:
+        before = client.config_get("maxmemory*")
+        with refused():
+            client.config_set("maxmemory", "1gb", "maxmemory-policy", "allkeys-lru")
+        assert client.config_get("maxmemory*") == before
+        # Neither half evicts by itself.
+        client.config_set("maxmemory-policy", "volatile-lru")
+        with refused():
+            client.config_set("max_bytes", "1gb")
+        client.config_set("maxmemory-policy", "noeviction", "maxmemory", "1gb")
+        with refused():
+            client.config_set("eviction", "lru")
+        client.config_set("maxmemory", 0)
 
 
 def test_bad_arguments_are_refused_before_anything_is_created(tmp_path: Path) -> None:

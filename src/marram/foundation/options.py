@@ -482,3 +482,10 @@ def closest(word: str, known: Iterable[str]) -> str | None:
 def _suggestion(word: str, known: Iterable[str]) -> str:
     close = closest(word, known)
     return f"; did you mean {close!r}?" if close else ""
+
+
+def eviction_reach(policy: str) -> int:
+    """Return 0 if a policy evicts no key, 1 if only keys with a time to live, and 2 if any key."""
+    if policy == "none":
+        return 0
+    return 1 if policy == "ttl" or policy.startswith("volatile-") else 2

@@ -17,7 +17,7 @@ from math import inf
 from typing import Any, Final
 
 from marram.errors import InvalidArgument
-from marram.foundation.options import DURABILITIES, Options
+from marram.foundation.options import DURABILITIES, Options, eviction_reach
 
 DEFAULT_TERMS: Final[dict[str, Any]] = {
     name: getattr(Options, name) for name in ("durability", "interval_ms", "eviction")
@@ -47,16 +47,9 @@ def weaker_terms(running: Mapping[str, Any], needed: Mapping[str, Any]) -> dict[
     has_limit = terms.get("max_bytes") or (
         terms.get("engine") != "lsm" and terms.get("memory_limit")
     )
-    if has_limit and _reach(terms["eviction"]) > _reach(needed["eviction"]):
+    if has_limit and eviction_reach(terms["eviction"]) > eviction_reach(needed["eviction"]):
         names.append("eviction")
     return {name: terms[name] for name in names}
-
-
-def _reach(policy: str) -> int:
-    """Return 0 if a policy evicts no key, 1 if only keys with a time to live, and 2 if any key."""
-    if policy == "none":
-        return 0
-    return 1 if policy == "ttl" or policy.startswith("volatile-") else 2
 
 
 def asked_of_server(given: Mapping[str, Any]) -> dict[str, Any]:

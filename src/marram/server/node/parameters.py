@@ -39,6 +39,7 @@ from marram.foundation.options import (
     Declaration,
     Options,
     declarations,
+    eviction_reach,
     read_size,
 )
 from marram.foundation.thresholds import Thresholds
@@ -186,20 +187,25 @@ class _Parameter(Protocol):
 
 
 class _Changeable:
-    """An option that CONFIG SET can change. read and write access its value."""
+    """An option that CONFIG SET can change. read and write access a field by its name."""
 
     def __init__(
-        self, read: Callable[[], Any], write: Callable[[Any], None], form: _Format
+        self,
+        field: str,
+        read: Callable[[str], Any],
+        write: Callable[[str, Any], None],
+        form: _Format,
     ) -> None:
+        self.field = field
+        self.form = form
         self._read = read
         self._write = write
-        self._form = form
 
     def get(self) -> bytes:
-        return self._form.show(self._read())
+        return self.form.show(self._read(self.field))
 
     def prepare(self, text: bytes) -> Apply:
-        return partial(self._write, self._form.parse(text))
+        return partial(self._write, self.field, self.form.parse(text))
 
 
 _RESTART: Final = "this option needs a restart: change it where the server's options are given"
@@ -359,6 +365,8 @@ class Parameters:
         cluster_mode: returns the mode that is in force, which the option `auto` does not tell.
         """
         self.on_change = None
+        self._store = store
+        self._agreed: Rules | None = None
         self._table: dict[bytes, _Parameter] = {
             **_needing_restart(settings),
             **_declared(settings, store),
@@ -393,6 +401,7 @@ class Parameters:
     def set(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
         """Set all of the parameters, or raise CommandError and set none."""
         prepared: dict[bytes, Apply] = {}
+        rules = self._store.room.rules
         for given, text in pairs:
             name = given.lower()
             shown = given.decode("utf-8", "surrogateescape")
@@ -405,6 +414,9 @@ class Parameters:
                 if name in prepared:
                     raise _Refused("duplicate parameter")
                 prepared[name] = parameter.prepare(text)
+                if isinstance(parameter, _Changeable) and parameter.field in Rules._fields:
+                    rules = rules._replace(**{parameter.field: parameter.form.parse(text)})
+                    self._check_eviction(rules)
             except _Refused as error:
                 raise CommandError(
                     f"ERR CONFIG SET failed (possibly related to argument '{shown}') - {error}"
@@ -414,6 +426,10 @@ class Parameters:
         if self.on_change is not None:
             self.on_change()
 
+    def keep_terms(self) -> None:
+        """From now on, refuse to evict keys that the store keeps now (rule no-weaker-terms)."""
+        self._agreed = self._store.room.rules
+
     def can_set(self, option: str) -> bool:
         """Whether an option of `marram serve` can change while the server runs."""
         return isinstance(self._table[option.encode()], _Changeable | _Password | _PrimaryPassword)
@@ -422,8 +438,20 @@ class Parameters:
         """Like set(), for typed values of options that can_set(). Raises CommandError."""
         self.set([(name.encode(), _option_text(value).encode()) for name, value in values.items()])
 
+    def _check_eviction(self, rules: Rules) -> None:
+        if self._agreed is not None and _reach(rules) > _reach(self._agreed):
+            raise _Refused(
+                "the programs that share this directory have not agreed to this eviction: open it "
+                f'with store={{"max_bytes": {rules.max_bytes}, "eviction": "{rules.eviction}"}}'
+            )
+
     def _find(self, name: bytes) -> _Parameter | None:
         return self._table.get(name) or self._table.get(name.replace(b"-", b"_"))
+
+
+def _reach(rules: Rules) -> int:
+    # Without a limit, no policy evicts anything.
+    return eviction_reach(rules.eviction) if rules.max_bytes else 0
 
 
 # -- the parameters that options declare -----------------------------------------------------------
@@ -493,12 +521,12 @@ def _declared(settings: Settings, store: Store) -> dict[bytes, _Parameter]:
         for field, declared in declarations(cls).items():
             if declared.changeable and declared.has_flag:
                 table[declared.name.encode()] = _Changeable(
-                    partial(read, field), partial(write, field), _own_format(declared)
+                    field, read, write, _own_format(declared)
                 )
             for name in declared.redis.split():
                 form = _SPECIAL_FORMATS.get(name) or _redis_format(declared)
                 table[name.encode()] = (
-                    _Changeable(partial(read, field), partial(write, field), form)
+                    _Changeable(field, read, write, form)
                     if declared.changeable
                     else _Fixed(read(field), form, _WHY_FIXED.get(name, _IMMUTABLE))
                 )
