@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+from functools import partial
+
 import pytest
 
 import marram
 from marram.api.embedded import watch as local
 from marram.storage.engines.lsm import deadlines
 from marram.testing import FakeClock
-from tests.api.client.faces import opened
-from tests.server.serving import DEADLINE_S
+from tests.api.client.faces import opened, url_of
+from tests.server.serving import DEADLINE_S, serving
 
 
 @pytest.fixture
@@ -86,9 +89,42 @@ def test_a_watch_goes_on_with_a_long_search_without_a_pause(db, clock, monkeypat
 
 def test_a_store_without_a_watch_searches_no_table(db, clock, reads):
     db.watch().close()
+    db.put(b"other", b"")
+    db.checkpoint()  # the closed watch can no longer resume
     with db.watch(b"marram-queues/"):
         clock.advance(40)
         assert (db.store.expire_due(100), reads) == (0, [])
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_watch_that_resumes_gets_the_keys_that_expired_meanwhile(restarts, clock, tmp_path):
+    opening = partial(marram.open, tmp_path, engine="lsm", durability="none", env=clock.env)
+    with ExitStack() as stack:
+        db = stack.enter_context(opening(replica_log_bytes=1 << 20))
+        db.put_many({b"a": b"", b"b": b""}, ttl=10)
+        with db.watch() as watch:
+            db.checkpoint()
+        if restarts:
+            db.close()
+            db = stack.enter_context(opening(replica_log_bytes=1 << 20))
+        clock.advance(11)
+        db.put(b"z", b"")
+        db.checkpoint()
+        db.compact()
+        events = db.watch(after=watch.position, timeout=0)
+        assert sorted(event.key for event in events if event.is_expired) == [b"a", b"b"]
+        events.close()
+    with opening() as db:
+        db.put(b"z", b"")
+        db.checkpoint()
+    assert not (tmp_path / "watched").exists()
+
+
+def test_a_server_remembers_a_watch_across_its_restart(tmp_path):
+    for has_had_watch in (False, True):
+        with serving(tmp_path, engine="lsm") as server, marram.connect(url_of(server)) as db:
+            assert bool(server.server.store.expiry.watches) == has_had_watch
+            db.watch().close()
 
 
 def test_a_compaction_drops_no_key_before_an_open_watch_has_its_event(db, clock):

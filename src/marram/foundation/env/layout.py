@@ -23,6 +23,7 @@
     clock          how far the store's clock is ahead of the wall clock, ms; 0 if missing (clock.py)
     compression    how new checkpoints and tables are compressed (storage/store/compression.py)
     flushed        the old logs that close() has flushed (store.flushed_logs.py)
+    watched        marks an lsm store in which a watch may resume (storage/store/watches.py)
     backup.end     in a backup: where the original's history ends (storage/store/backup_end.py)
     backup.places  the folders that the store is backed up to (storage/store/backup_places.py)
     diverged-E-F-T.log  batches F to T of epoch E that the primary lacks (store/replica/diverged.py)
@@ -69,6 +70,7 @@ COMPRESSION = "compression"
 NEW_COMPRESSION = "newCompression"
 FLUSHED = "flushed"
 NEW_FLUSHED = "newFlushed"
+WATCHED = "watched"
 BACKUP_END = "backup.end"
 NEW_BACKUP_END = "newBackupEnd"
 BACKUP_PLACES = "backup.places"
@@ -117,6 +119,7 @@ _NAMES = frozenset(
         NEW_COMPRESSION,
         FLUSHED,
         NEW_FLUSHED,
+        WATCHED,
         BACKUP_END,
         NEW_BACKUP_END,
         BACKUP_PLACES,

@@ -26,6 +26,7 @@ The store and its parts
     checkpoint/         checkpoints and log files
     disk/               the disk space that is reserved for freeing space
     expiry.py           deletes expired keys
+    watches.py          whether a watch is open or may resume, and so needs each expiry
     epochs.py           where the newest epochs have ended
     history.py          the logs that are kept for replicas and feeds, and reading them
     commit/             group commit, and how far batches have got

@@ -16,9 +16,9 @@ time before each flush that finds expired rows, and the same batch lets its foll
 rows. The memory engine needs no flush, because its rollback reloads all data: it drops the rows in
 slices after that batch.
 
-A row that is dropped in that way has no event in the change feed. So while the store is watched,
-sweep() also searches the tables for expired keys, and no time is logged that this search has not
-reached. A store without a watch does no such search.
+A row that is dropped in that way has no event in the change feed. So while a watch is open or may
+resume (watches.py), sweep() also searches the tables for expired keys, and no time is logged that
+this search has not reached. Any other store does no such search.
 
 Rule only-leader-sweeps: reads and checkpoints delete nothing in a store that may be a follower,
 such as the store of a stopped replica. Such a deletion would later be mistaken for a write that the
@@ -43,6 +43,7 @@ from marram.foundation.native.elements import op
 from marram.storage.engines.contract import DueFields, Space
 from marram.storage.engines.engine import Engine
 from marram.storage.store.commit.group_commit import GroupCommit
+from marram.storage.store.watches import Watches
 
 PAID_KEYS: Final = knob("store.expiry.paid_keys", 64)
 """How many expired keys a writer deletes in one batch. Deleting them singly costs far more."""
@@ -73,9 +74,8 @@ class Expiry:
     count, field_count: how many expired keys and hash fields were deleted, here or by commands.
     on_expire, on_expire_fields: called under the lock with what is about to be deleted.
     began_ms: returns the start time of the commands that are running without the lock.
-    watches: an item for each open change feed that wants the events of expired keys; any thread
-        may add or discard one.
-    watched_until_ms: until this time, a feed that has ended may resume.
+    watches: true while a change feed wants the events of expired keys.
+    sweeps_first: returns whether each checkpoint begins with a complete sweep().
     is_searching: the last sweep() has not reached the end of its search.
     """
 
@@ -93,8 +93,8 @@ class Expiry:
         "may_write",
         "on_expire",
         "on_expire_fields",
+        "sweeps_first",
         "watch_clocks",
-        "watched_until_ms",
         "watches",
     )
 
@@ -117,8 +117,8 @@ class Expiry:
         self.on_expire_fields: Callable[[list[Change]], None] | None = None
         self.watch_clocks: Callable[[], None] | None = watch_clocks
         self.began_ms: Callable[[], int] = now_ms
-        self.watches: set[object] = set()
-        self.watched_until_ms: int = 0
+        self.watches: Watches | set[object] = set()
+        self.sweeps_first: Callable[[], bool] = lambda: False
         self.is_searching: bool = False
         self._now_ms = now_ms
         # All keys that had expired by this time have their deletions in the log.
@@ -130,22 +130,24 @@ class Expiry:
 
     def time_to_log(self) -> int:
         """Return the time that may be logged to make expiry final; 0 if no time may be logged."""
-        is_allowed = self.is_leading and self.may_write()
-        swept_ms = self._swept_ms if self._is_watched() else NEVER_MS
-        return min(self.passed_ms(), self.kept_since_ms, swept_ms) if is_allowed else 0
+        return self._time_up_to(self._swept_ms if self.watches else NEVER_MS)
 
-    def sweep(self, writer: Deleter, limit: int) -> int:
+    def time_at_flush(self) -> int:
+        """Return what time_to_log() would return in a checkpoint that began now."""
+        return self._time_up_to(NEVER_MS) if self.sweeps_first() else self.time_to_log()
+
+    def sweep(self, writer: Deleter, limit: int, now_ms: int = 0) -> int:
         """Like delete_due(), for a timer. If the store is watched, it searches the tables too."""
         self.is_searching = False
         if not (self.is_leading and self._may_delete(writer)):
             return 0
-        count = self.delete_due(writer, limit)
-        if count < limit and self._is_watched():
-            now_ms, engine = self.passed_ms(), writer.engine
+        count = self.delete_due(writer, limit, now_ms)
+        if count < limit and self.watches:
+            now_ms, engine = now_ms or self.passed_ms(), writer.engine
             count += (more := self.delete_due(writer, limit, now_ms, searches=True))
             self.is_searching = engine.has_unsearched(now_ms)
             if not (more or self.is_searching or engine.hides_expired(now_ms)):
-                self._swept_ms = now_ms
+                self._swept_ms = max(self._swept_ms, now_ms)
         return count
 
     def delete_due(
@@ -201,8 +203,9 @@ class Expiry:
         self._count(keys, hashes)
         return self._announced(keys, hashes)
 
-    def _is_watched(self) -> bool:
-        return bool(self.watches) or self._now_ms() < self.watched_until_ms
+    def _time_up_to(self, most_ms: int) -> int:
+        is_allowed = self.is_leading and self.may_write()
+        return min(self.passed_ms(), self.kept_since_ms, most_ms) if is_allowed else 0
 
     def _may_delete(self, writer: Deleter) -> bool:
         if writer.group_commit.closed is not None or writer.group_commit.failure is not None:

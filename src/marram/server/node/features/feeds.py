@@ -58,9 +58,6 @@ The import may have been cancelled. Its session stays open for gossip, so the fe
 retain the log for ever.
 """
 
-_RESUME_MS: Final = 3_600_000
-"""For so long after a feed has ended, the store still logs every expiry, in case it resumes."""
-
 EVENT_BYTES: Final = 100
 """An event takes about this much memory besides its key and value."""
 
@@ -234,10 +231,7 @@ class Feeds:
         if consumer is None:
             return
         consumer.deferred = None
-        if consumer.request.scope.is_programs:
-            store = self._node.store
-            store.expiry.watches.discard(consumer)
-            store.expiry.watched_until_ms = store.now_ms() + _RESUME_MS
+        self._node.store.expiry.watches.discard(consumer)
         self._upkeep.stalls.forget_import(consumer.pace)
         self._stop_waiting(consumer)
         if consumer.feed is not None:
