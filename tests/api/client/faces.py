@@ -21,6 +21,7 @@ import marram
 from marram.api.client.sync import ConnectedDB, handle
 from marram.api.client.url import Target
 from marram.api.handles.aio_watch import AsyncWatch
+from marram.api.typed.watch import AsyncTypedWatch
 from marram.api.handles.keyed import Keyed
 from marram.api.handles.scans import AsyncKeys, AsyncRows
 from marram.foreign.handle import AsyncForeignDB
@@ -141,7 +142,7 @@ class Blocking:
         if inspect.iscoroutine(result):
             found = self._loop.run(result)
             return Blocking(self._loop, found) if isinstance(found, marram.AsyncJob) else found
-        if isinstance(result, AsyncWatch):
+        if isinstance(result, AsyncWatch | AsyncTypedWatch):
             self._loop.run(awaited(result))
         if hasattr(result, "__anext__"):
             return self._iterated(result)

@@ -165,6 +165,47 @@ def test_a_feed_covers_all_shards_and_resumes_after_any_event(db: Any) -> None:
         list(db.keyspace(1).watch(timeout=0))
 
 
+def view_of(db: Any, name: str) -> Any:
+    if isinstance(db, Blocking):
+        return Blocking(db._loop, db._thing.typed(str, int, f"{name}/"))
+    return db.typed(str, int, f"{name}/")
+
+
+@pytest.mark.parametrize("name", ["users", "{a}", "{b}"])
+def test_a_copy_of_a_dict_is_right_after_a_clear(db: Any, name: str) -> None:
+    def follow(after: Any) -> Any:
+        for event in users.watch(after=after, snapshot=True, timeout=0):
+            if event.kind == "put":
+                copy[event.key] = event.value
+            else:
+                copy.clear()
+            after = event.position
+        return after
+
+    users, copy = view_of(db, name), {}
+    users.put("old", 0)
+    db.put_many({b"a": b"", b"b": b""})  # a shard without keys logs no deletion
+    position = follow(None)
+    db.clear()
+    users.put_many(new := {str(number): number for number in range(9)})
+    position = follow(position)
+    assert copy == new
+    users.put("last", 1)
+    follow(position)
+    assert copy == {**new, "last": 1}
+
+
+def test_a_dict_s_watch_without_a_snapshot_reports_a_clear_as_log_gone(groups: Two) -> None:
+    with marram.connect(url_of(groups[0])) as db, db.dict("users").watch(timeout=0) as watch:
+        db.put_many({b"a": b"", b"b": b""})
+        db.clear()
+        for _ in groups:
+            with pytest.raises(marram.LogGone, match="snapshot=True"):
+                next(watch)
+        db.dict("users").put("ada", 1)
+        assert [event.key for event in watch] == ["ada"]
+
+
 # -- while it changes ------------------------------------------------------------------------------
 
 

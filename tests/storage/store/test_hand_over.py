@@ -458,7 +458,7 @@ def test_a_sleeping_watch_wakes_up(open_db: Open, pool: ThreadPoolExecutor) -> N
     with pytest.raises(Moved):
         source.more(None)
     moves[0].result()
-    assert source.position.startswith(f"{db.position}~")
+    assert source.position == str(db.position)
 
 
 def test_a_sleeping_task_wakes_up(open_db: Open) -> None:
@@ -471,7 +471,7 @@ def test_a_sleeping_task_wakes_up(open_db: Open) -> None:
         with pytest.raises(Moved):
             await asyncio.wait_for(waiting, PATIENCE_S)
         worker.stop()
-        assert source.position.startswith(f"{db.position}~")
+        assert source.position == str(db.position)
 
     db = filled(open_db)
     asyncio.run(watch())

@@ -1,14 +1,20 @@
 """AsyncWatch: the iterator that watch() returns on an asyncio handle. See watch.py.
 
+A watch at a server learns its starting position only when it first awaits a reply. If the event
+loop has run between watch() and that start, changes would be missed, so the start is refused.
+
 Threading: everything on its event loop.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Generator
+import asyncio
+from collections.abc import Awaitable, Coroutine, Generator
 from typing import Any, Protocol, Self
 
+from marram.api.handles.callers import like_async_def
 from marram.api.handles.watch import BufferedWatch, Closable, OnQuiet, ignore_quiet
+from marram.errors import InvalidArgument
 from marram.foundation.coding.event import Event
 from marram.foundation.native.stack import check_stack
 
@@ -37,7 +43,18 @@ class _Done:
 class AsyncWatch(BufferedWatch[AsyncSource]):
     """Like Watch, for `async for`. `await` and `async with` start it, and raise LogGone."""
 
-    __slots__ = ()
+    __slots__ = ("_is_late", "_is_pending")
+
+    def __init__(self, source: AsyncSource, timeout_s: float | None, *, copies: bool) -> None:
+        super().__init__(source, timeout_s, copies=copies)
+        # While this is True, the watch will begin at whichever position the store has by then.
+        self._is_pending = not (self._copies or self._position)
+        self._is_late = False
+        if self._is_pending:
+            try:
+                asyncio.get_running_loop().call_soon(self._note_late)
+            except RuntimeError:
+                self._note_late()
 
     def close(self) -> Awaitable[None]:  # type: ignore[override]
         """End the iteration at once; idempotent. It may be awaited, as every other close() is."""
@@ -47,15 +64,18 @@ class AsyncWatch(BufferedWatch[AsyncSource]):
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Event:
-        await self._peek()
-        return self._hand_out()
+    @like_async_def
+    def __anext__(self) -> Coroutine[Any, Any, Event]:
+        self._check_in_time()
+        return self._next()
 
     def __await__(self) -> Generator[Any, Any, Self]:
+        self._is_pending = False
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Self:
         try:
+            self._check_in_time()
             await self._source.begin()
         except BaseException:
             self.close()
@@ -65,6 +85,25 @@ class AsyncWatch(BufferedWatch[AsyncSource]):
 
     async def __aexit__(self, *exc: object) -> None:
         self.close()
+
+    def _note_late(self) -> None:
+        self._is_late = True
+
+    def _check_in_time(self) -> None:
+        """Raise InvalidArgument if a start now could miss changes that came after watch().
+
+        __anext__() calls this at once, because asyncio.wait_for() may await it only a turn later.
+        """
+        if self._is_pending and self._is_late and self._is_open:
+            raise InvalidArgument(
+                "this watch has not started yet, so it would miss the changes since the call of "
+                "watch(). Start it where it is made: `watch = await db.watch()`"
+            )
+        self._is_pending = False
+
+    async def _next(self) -> Event:
+        await self._peek()
+        return self._hand_out()
 
     async def _peek(self) -> Event:
         """See Watch._peek(). Raises StopAsyncIteration."""

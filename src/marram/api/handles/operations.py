@@ -437,8 +437,9 @@ class Operations(HandleOperators):
                     for event in changes:
                         print(event.kind, event.key, event.value)  # put b'user/1' b'Ada'
 
-        The feed resumes by itself after a broken connection or a change of leader. With asyncio it
-        starts when the watch is awaited, entered, or asked for its first event.
+        The feed resumes by itself after a broken connection or a change of leader. With asyncio,
+        await, enter or iterate over the watch at once. At a server or an owner, a later start would
+        miss changes, and raises InvalidArgument.
         after: resume after this position, which is an event's or db.position. None starts now.
         snapshot: if `after` is None or no longer in the log, start with a copy of all keys. A
         "delete_range" event comes before the copy.
@@ -451,7 +452,8 @@ class Operations(HandleOperators):
 
         check_stack()
         timeout_s, prefix = checked_timeout(timeout), to_bytes(prefix, "prefix")
-        return Watch(self._watch_source(prefix, after, copies=snapshot), timeout_s)
+        source = self._watch_source(prefix, after, copies=snapshot)
+        return Watch(source, timeout_s, copies=snapshot)
 
     # -- batches, snapshots and transactions -------------------------------------------------------
 

@@ -56,7 +56,7 @@ def promote(location: Location, as_json: bool, force: bool) -> None:
         print_json({"ok": True, "epoch": position.epoch, "sequence": position.sequence, **former})
     else:
         how = "" if outcome is None else f", after a switchover from {outcome.former}"
-        click.echo(f"OK (primary from position {position} on{how})")
+        click.echo(f"OK (primary from position {position.epoch}-{position.sequence} on{how})")
 
 
 @click.command()

@@ -44,6 +44,7 @@ from marram.foundation.coding.batch import (
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import Entry, by_other_clock, patched, string_of
 from marram.foundation.coding.live import TYPE_NAMES, TYPE_NUMBERS, edited
+from marram.foundation.coding.position import Position
 from marram.foundation.coding.prefix import prefix_range
 from marram.foundation.coding.slots import Slots, slot_of
 
@@ -214,6 +215,13 @@ class FeedPosition(NamedTuple):
     def text(self) -> str:
         """The position as a watch gives it to a program."""
         return f"{self!s}{self.suffix}"
+
+    @property
+    def marked(self) -> Position:
+        """The position of a whole batch with its mark, as db.position gives it."""
+        position = Position(self.epoch, self.sequence)
+        position._suffix = self.suffix
+        return position
 
 
 def read_feed_position(text: str, mark: str = "") -> FeedPosition:

@@ -10,14 +10,24 @@ from __future__ import annotations
 from typing import NamedTuple, Self
 
 
-class Position(NamedTuple):
-    """A place in the commit order. Positions compare in that order."""
-
+class _Numbers(NamedTuple):
     epoch: int
     sequence: int
 
+
+class Position(_Numbers):
+    """A place in the commit order: (epoch, sequence). Positions compare in that order.
+
+    db.position also has a checksum of the store's history, so another store's watch() refuses it.
+    str() and pickle keep that checksum.
+    """
+
+    # The checksum is no field and needs no subclass, because programs unpack a position, and store
+    # it with Position as its declared type.
+    _suffix = ""
+
     def __str__(self) -> str:
-        return f"{self.epoch}-{self.sequence}"
+        return f"{self.epoch}-{self.sequence}{self._suffix}"
 
 
 class PartPosition(Position):

@@ -166,7 +166,8 @@ def _ranges(args: Args) -> list[KeyRange]:
     except CommandError:
         # The handler will report the syntax error, and read nothing.
         return []
-    return [(prefix, after_prefix(prefix))]
+    # The current position shows no key.
+    return [] if args[1] == NOW else [(prefix, after_prefix(prefix))]
 
 
 # -- the table -------------------------------------------------------------------------------------
