@@ -21,9 +21,9 @@ import marram
 from marram.api.client.sync import ConnectedDB, handle
 from marram.api.client.url import Target
 from marram.api.handles.aio_watch import AsyncWatch
-from marram.api.typed.watch import AsyncTypedWatch
 from marram.api.handles.keyed import Keyed
 from marram.api.handles.scans import AsyncKeys, AsyncRows
+from marram.api.typed.watch import AsyncTypedWatch
 from marram.foreign.handle import AsyncForeignDB
 from marram.foreign.url import ForeignTarget
 from marram.foundation.env import posix_env

@@ -20,9 +20,9 @@ from marram.api.embedded.handlers import Handlers
 from marram.api.handles import element_calls, elements
 from marram.api.handles.keyed import Keyed
 from marram.commands.call import Call
+from marram.server import app
 from marram.server.control.table import TABLE
 from marram.testing import FakeClock
-from marram.server import app
 from tests.api.client.faces import APART, FACES, Blocking, Face, opened, url_of, url_of_user
 from tests.api.client.test_calls import REPLIES
 from tests.depth import deep
