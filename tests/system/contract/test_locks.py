@@ -186,6 +186,6 @@ def test_a_thread_may_wait_for_a_lock_that_another_one_releases_for_it(db, is_sh
     with ThreadPoolExecutor(1) as thread:
         assert first.acquire()
         releasing = thread.submit(release, first)
-        assert second.acquire(timeout=DEADLINE_S if is_shared else None)
+        assert second.acquire(timeout=DEADLINE_S)
         releasing.result()
     second.release()
