@@ -25,8 +25,8 @@ The store and its parts
     room/               whether a write may go in, and eviction
     checkpoint/         checkpoints and log files
     disk/               the disk space that is reserved for freeing space
-    expiry.py           deletes expired keys
     watches.py          whether a watch is open or may resume, and so needs each expiry
+    expiry.py           deletes expired keys
     epochs.py           where the newest epochs have ended
     history.py          the logs that are kept for replicas and feeds, and reading them
     commit/             group commit, and how far batches have got

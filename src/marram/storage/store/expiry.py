@@ -43,7 +43,6 @@ from marram.foundation.native.elements import op
 from marram.storage.engines.contract import DueFields, Space
 from marram.storage.engines.engine import Engine
 from marram.storage.store.commit.group_commit import GroupCommit
-from marram.storage.store.watches import Watches
 
 PAID_KEYS: Final = knob("store.expiry.paid_keys", 64)
 """How many expired keys a writer deletes in one batch. Deleting them singly costs far more."""
@@ -59,6 +58,18 @@ class Deleter(Protocol):
 
     def write(self, batch: Batch) -> int:
         """Write one batch."""
+        ...
+
+
+class Watchers(Protocol):
+    """The change feeds that want the events of expired keys: a set, or Watches (watches.py)."""
+
+    def add(self, watch: object, /) -> None:
+        """Note that a feed has begun."""
+        ...
+
+    def discard(self, watch: object, /) -> None:
+        """Note that a feed has ended."""
         ...
 
 
@@ -117,7 +128,7 @@ class Expiry:
         self.on_expire_fields: Callable[[list[Change]], None] | None = None
         self.watch_clocks: Callable[[], None] | None = watch_clocks
         self.began_ms: Callable[[], int] = now_ms
-        self.watches: Watches | set[object] = set()
+        self.watches: Watchers = set()
         self.sweeps_first: Callable[[], bool] = lambda: False
         self.is_searching: bool = False
         self._now_ms = now_ms
