@@ -100,3 +100,17 @@ def test_a_password_by_its_own_name_is_never_shown(client: Client) -> None:
     assert "canary" not in str(
         [client.ask(b"SLOWLOG", b"GET"), client.ask(b"CONFIG", b"GET", b"*")]
     )
+
+
+def test_the_primarys_password_protects_a_server_without_its_own(
+    running: Running, hangup: Hangup
+) -> None:
+    for password in "old", "new":
+        hangup(f'primary_password = "{password}"')
+        with running.connect() as client:
+            assert client.ask(b"GET", b"k").code == "NOAUTH"
+            assert client.ask(b"AUTH", password.encode()) == OK
+    given = {"primary_password": "theirs"}
+    assert load(given, {}).password == "theirs"
+    assert load(given | {"password": "own"}, {}).password == "own"
+    assert load(given | {"allow_network_without_password": True}, {}).password == ""

@@ -21,7 +21,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from marram import compiled
@@ -231,7 +231,8 @@ class ServerConfig:
         "", "the address at which clients and other servers reach this one, if it is not `host`",
     )
     primary_password: str = option(
-        "", "the password that this server presents to the one it follows; by default its own",
+        "", "the password that this server presents to the one it follows; by default its own. "
+        "It is also the default of `password`, unless `allow_network_without_password` is set",
         secret=True,
     )
     primary_password_file: str = option("", "a file whose first line is the primary's password")
@@ -501,7 +502,11 @@ def load(
     for name, file_name in PASSWORD_FILES.items():
         if values.get(file_name):
             values[name] = read_password(values[file_name], file_name)
-    return ServerConfig(**values)
+    config = ServerConfig(**values)
+    if config.password or config.allow_network_without_password:
+        return config
+    # A replica must not show to every client what its primary protects by a password.
+    return replace(config, password=config.primary_password)
 
 
 def convert(declared: Declaration, value: Any, source: str) -> Any:
