@@ -103,6 +103,8 @@ def test_keys_of_all_shards_are_listed_in_order_and_changed(browser: Any, tmp_pa
             assert other.ask(b"GET", renamed) == b"new"
         page.goto("/#/console")
         assert typed(page, f"GET {renamed.decode()}") == "new"
+        for command in "SCAN 0", "keys *", "DBSIZE", "FLUSHDB":
+            assert "only this node's shard" in typed(page, command)
 
         page.goto("/#/nodes")
         page.get_by_text("shared by 2 shards").wait_for()

@@ -11,7 +11,7 @@
 // behind it are not sent, because they may depend on it.
 
 import { html, useEffect, useRef, useState } from "./preact-htm-3.1.1.js";
-import { ask, perform } from "./api.js";
+import { ask, perform, shards } from "./api.js";
 import { span } from "./format.js";
 import { uncorrected } from "./parts.js";
 import { go, here } from "./route.js";
@@ -25,6 +25,8 @@ const OF_A_SESSION = new Set([
   "READONLY", "READWRITE", "SNAPSHOT OPEN", "SNAPSHOT LOCK", "CLIENT SETNAME", "CLIENT SETINFO",
   "CLIENT REPLY", "CLIENT TRACKING", "CLIENT CACHING", "CLIENT NO-EVICT", "CLIENT NO-TOUCH",
 ]);
+// A node runs these on the keys of its own shard only.
+const OF_ALL_KEYS = new Set(["SCAN", "SCANRANGE", "KEYS", "RANDOMKEY", "DBSIZE", "FLUSHDB", "FLUSHALL"]);
 // Their replies are written for people, in lines. Other replies may be stored data.
 const REPORTS = new Set(["INFO", "CLIENT", "CLUSTER", "MEMORY", "LATENCY", "LOLWUT"]);
 
@@ -134,13 +136,18 @@ function promptOf({ database }) {
   return database ? `db ${database} ›` : "›";
 }
 
-/** A command's reply. Throws if the command would be acknowledged, and then have no effect. */
+/** A command's reply. Throws if the command would be acknowledged, and then have no effect, or
+ * would cover only one of several shards. */
 async function send(words, { database, stop }) {
   const [first, second] = words.slice(0, 2).map((word) => shown(word).toUpperCase());
   const name = [first, `${first} ${second}`].find((each) => OF_A_SESSION.has(each));
   if (name) {
     throw new Error(`${name} needs a connection that lasts, and here each line runs by itself. ` +
       "Use `marram shell` or redis-cli.");
+  }
+  if (OF_ALL_KEYS.has(first) && (await shards()).some((shard) => !shard.is_own)) {
+    throw new Error(`${first} would cover only this node's shard, but other shards have keys too. ` +
+      "Use `marram shell`, or the view Keys, which both cover all shards.");
   }
   const reply = await perform(words, { database, signal: stop.signal, timeoutMs: TIMEOUT_MS });
   if (first === "SELECT" && reply === "OK") {
