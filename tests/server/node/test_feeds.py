@@ -11,6 +11,7 @@ from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.features import feed_tail
 from tests.server.node.harness import PENDING, Client, World
 from tests.server.node.replicas import Net
+from tests.server.node.test_shards import begin, move
 from tests.simulated.faulty import Fault
 
 
@@ -222,3 +223,24 @@ def test_a_wait_for_a_position_ends_like_a_wait_for_changes(cause: str) -> None:
         assert reader("CHANGES", position).code == "NOPERM"
     primary.close()
     replica.close()
+
+
+def test_a_feed_that_would_miss_the_keys_of_another_shard_is_refused() -> None:
+    net = Net()
+    clients = begin(net, "ab")
+    replica = net.world("c", of="a")
+    net.advance(1000)
+    readers = [following(world) for world in (net.worlds["a"], replica)]
+    aware = following(net.worlds["a"], "SLOTS", "100-200")
+    move(net, clients["b"], "0-99")
+    net.advance(200)
+    assert aware.result() is PENDING
+    for reader in readers:
+        cursor, events = reader.result()
+        assert events == []
+        for options in (), ("SNAPSHOT",), ("SLOTS", "99-100"):
+            assert "CHANGES with MOVES" in reader.error("CHANGES", cursor, *options)
+        for options in ("MOVES",), ("SLOTS", "100-200"):
+            assert reader("CHANGES", cursor, *options)[1] == []
+    for world in net.worlds.values():
+        world.store.close()

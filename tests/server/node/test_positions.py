@@ -73,8 +73,8 @@ def test_only_a_leader_serves_the_position_of_another_shard(net: Net) -> None:
             call.read([clients["r"](*command) for command in call.commands])
         call.read([ErrorReply("ERR a position must be written epoch-sequence"), 1, b"PONG"])
 
-    assert clients["b"]("CHANGES", other)[1] == []
-    assert clients["a"].error("CHANGES", other).startswith("LOGGONE ")
+    assert clients["b"]("CHANGES", other, "MOVES")[1] == []
+    assert clients["a"].error("CHANGES", other, "MOVES").startswith("LOGGONE ")
 
 
 def test_a_replys_position_is_no_position_of_the_merged_feed() -> None:

@@ -7,7 +7,8 @@
 
 If the log no longer continues from the position, the reply is LOGGONE. With SNAPSHOT, the feed
 begins with a copy of all keys instead, as it does for the position "". With MOVES, it also reports
-when slots move to or from this shard (foundation/coding/event.py).
+when slots move to or from this shard (foundation/coding/event.py). Without MOVES, a shard that
+lacks some of the slots refuses, because the client would miss their changes without noticing.
 
 With MARK, a reply has a third item: the checksum of the history so far, which the client passes as
 the MARK of its next request. A server with a different history then replies LOGGONE (rule
@@ -40,7 +41,7 @@ from marram.errors import LogGone
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.coding.event import FeedPosition, Scope, read_places
 from marram.foundation.coding.prefix import after_prefix
-from marram.foundation.coding.slots import Slots
+from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, Slots
 from marram.server.control import connection
 from marram.server.control.cluster import slots_in
 from marram.server.control.context import Context
@@ -57,6 +58,10 @@ NOW: Final = b"$"
 _FLAGS: Final = (b"SNAPSHOT", b"MOVES", b"MARKED", b"KEYSPACES")
 _SELECT: Final = next(each for each in connection.COMMANDS if each.name == "select")
 _MARK: Final = re.compile(rb"[0-9]{1,19}-[0-9]{1,19}-[0-9a-f]{8}")
+_ONE_OF_SEVERAL: Final = (
+    "ERR other shards have some of the keys, so this feed would miss their changes: use watch(), "
+    "HTTP or gRPC at a node of the cluster, or send CHANGES with MOVES to each shard"
+)
 
 
 class _Options(NamedTuple):
@@ -128,6 +133,10 @@ def _changes(context: Context, args: Args) -> Answer:
         context.depend_on(newest)
         known = store.history.mark(newest) if marks and mark is None else None
         return [FeedPosition(*store.position_at(newest), 0, str(known or "")).text.encode(), []]
+    is_import = context.session.user is context.node.users.member
+    needs = NO_SLOTS if moves or is_import else slots or ALL_SLOTS
+    if needs and (part := share_of(store).part) is not None and not needs <= part:
+        raise CommandError(_ONE_OF_SEVERAL)
     position = None
     try:
         places = read_places(after.decode("ascii", "replace"), mark or "")
@@ -143,9 +152,9 @@ def _changes(context: Context, args: Args) -> Answer:
         member.membership.shard.check_whole(slots)
     flags = None if slots is None else slots.flags
     scope = Scope(context.session.keyspace, prefix, flags, moves, marks, copies_all)
-    is_import = context.session.user is context.node.users.member
+    has_mark = mark is not None
     request = ChangesRequest(
-        scope, after, position, may_copy, count, wait_ms, mark is not None, is_import, most_bytes
+        scope, after, position, may_copy, count, wait_ms, has_mark, is_import, most_bytes, needs
     )
     return context.node.feeds.read(context.session, request)
 

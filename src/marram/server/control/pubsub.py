@@ -15,7 +15,7 @@ from typing import Final
 
 from marram.commands.glob import Glob
 from marram.commands.grammar import declare
-from marram.commands.spec import Args, ChannelArgs, Command
+from marram.commands.spec import Args, ChannelArgs, Command, CommandError
 from marram.commands.subcommands import container, unfitting
 from marram.foundation.protocol.replies import NO_REPLY, Push, Reply
 from marram.server.control.context import Context
@@ -25,11 +25,15 @@ from marram.server.node.session import Session
 
 def _subscribe(context: Context, args: Args) -> Reply:
     """SUBSCRIBE channel [channel ...]."""
+    # Invalidations are the one kind of message that a replica publishes by itself.
+    if args[1:] != [b"__redis__:invalidate"]:
+        _check_gets_messages(context)
     return _change(context, b"subscribe", args[1:], context.node.channels.subscribe)
 
 
 def _ssubscribe(context: Context, args: Args) -> Reply:
     """SSUBSCRIBE channel [channel ...]."""
+    _check_gets_messages(context)
     return _change(context, b"ssubscribe", args[1:], context.node.shard_channels.subscribe)
 
 
@@ -41,6 +45,7 @@ def _sunsubscribe(context: Context, args: Args) -> Reply:
 
 def _psubscribe(context: Context, args: Args) -> Reply:
     """PSUBSCRIBE pattern [pattern ...]."""
+    _check_gets_messages(context)
     return _change(context, b"psubscribe", args[1:], context.node.channels.psubscribe)
 
 
@@ -54,6 +59,14 @@ def _punsubscribe(context: Context, args: Args) -> Reply:
     """PUNSUBSCRIBE [pattern ...]: without patterns, from all."""
     names = args[1:] or list(context.session.patterns)
     return _change(context, b"punsubscribe", names, context.node.channels.punsubscribe)
+
+
+def _check_gets_messages(context: Context) -> None:
+    """Raise CommandError at a server that the primary's messages cannot reach."""
+    if context.node.replication.bucket_link is not None:
+        raise CommandError(
+            "READONLY this replica follows a bucket, and gets no messages: subscribe at the primary"
+        )
 
 
 def _change(

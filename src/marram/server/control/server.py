@@ -65,7 +65,7 @@ def _dbsize(context: Context, args: Args) -> Answer:
     store, keyspace = context.node.store, context.reader.keyspace
     with store.lock:
         is_large = store.engine.spaces[keyspace].estimate_count() > _SCANNED_KEYS_MAX
-        with_expired = is_large and store.engine.scans_to_count(keyspace, store.now_ms())
+        with_expired = is_large and store.engine.scans_to_count(keyspace, store.read_ms())
         if with_expired and is_exact:
             return None
         counted = Counted(keyspace, with_expired=with_expired)

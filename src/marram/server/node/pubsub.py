@@ -24,6 +24,8 @@ from marram.foundation.protocol.replies import Push
 from marram.server.node.session import CHANNEL, PATTERN, SHARD_CHANNEL, Session
 from marram.server.node.settings import Settings
 
+NOTIFICATION_PREFIX: Final = b"__key"
+"""The channels of keyspace notifications begin with "__keyspace@" or "__keyevent@"."""
 _NOTIFICATIONS: Final = re.compile(rb"__key(space|event)@[0-9]+__:")
 
 
@@ -38,7 +40,7 @@ class Channels:
         self._channels: dict[bytes, dict[Session, None]] = {}
         self._patterns: dict[bytes, tuple[Glob, dict[Session, None]]] = {}
         self.tell_others: Callable[[bytes, bytes, int], None] = _forward_nothing
-        """Called by publish(). In a cluster it forwards the message to the other nodes."""
+        """Called by publish(). It forwards the message to the replicas and the other nodes."""
 
     # -- subscribing -------------------------------------------------------------------------------
 
@@ -199,4 +201,4 @@ def _receivers(sessions: Iterable[Session], channel: bytes, message: bytes) -> l
 
 
 def _forward_nothing(channel: bytes, message: bytes, position: int) -> None:
-    """Forward nothing: this server is not in a cluster."""
+    """Forward nothing. Replication replaces this function."""

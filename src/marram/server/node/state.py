@@ -192,7 +192,8 @@ class NodeState:
 
     def begin_turn(self) -> None:
         """Read the clock. Every command until the next call runs at that time."""
-        self.now_ms = self._clock.now_ms()
+        # HOT: this is Store.read_ms(), without the call.
+        self.now_ms = max(self._clock.now_ms(), self.store.expiry.hidden_ms)
 
     def select(self, session: Session, keyspace: int) -> None:
         """Change the keyspace a session works in."""

@@ -237,7 +237,7 @@ class ByOperator:
             self._log_following(upstream)
             replication.begin_following(host, port, known)
             if was_primary:
-                # Messages are not replicated, so a subscriber would wait here for ever.
+                # A primary of 0.10.0 passes no messages on, so a subscriber could wait for ever.
                 replication.disconnect_subscribers()
             self._changed(deferred, OK)
 

@@ -41,15 +41,18 @@ from marram.server.node.reports.problems import Problems
 from marram.server.node.session import Session
 from marram.server.node.work import Work
 from marram.server.replication.ack_levels import AckLevels, too_few
+from marram.server.replication.cut_off import CutOff
 from marram.server.replication.expected import Expectation
 from marram.server.replication.far_replicas import WaitWatch
 from marram.server.replication.hooks import NoServer, ServerHooks
 from marram.server.replication.intake import Intake
 from marram.server.replication.leadership_source import LeadershipSource
 from marram.server.replication.push import Pusher
+from marram.server.replication.relay import Relay
 from marram.server.replication.role_option import RoleOption
 from marram.server.replication.room import ServerRoom
 from marram.server.replication.secrets import Secrets
+from marram.server.replication.shard_copy import part_held
 from marram.server.replication.waits import Waits
 from marram.server.replication.witnesses import Witnesses
 from marram.storage.store import epochs
@@ -103,7 +106,9 @@ class Replication:
         self.room: ServerRoom = ServerRoom(node, self.replica_connections, self.levels)
         self.intake: Intake = Intake(node, self.room)
         self.waits: Waits = Waits(node, self)
+        self.relay: Relay = Relay(node, self.replica_connections)
         self._wait_watch = WaitWatch()
+        self._cut_off = CutOff(store)
         # Each link gets a unique number, which is part of the name of its hold on the log.
         self.link_numbers: Iterator[int] = count(1)
         # This counts the full syncs that were sent to replicas.
@@ -164,6 +169,9 @@ class Replication:
         """Drive the links, the timeouts and the source of leadership. Called every 100 ms."""
         now_ns = self.node.env.monotonic_ns()
         self._tick_links(now_ns)
+        if self.is_replica:
+            self._cut_off.tick(now_ns)
+        self.node.feeds.hurry_partial(lambda: part_held(self._store))
         self._source.tick(now_ns, has_checked=self.problems.tick(now_ns))
         if self.read_refusal or self.write_refusal:
             self.update_refusals()
@@ -362,6 +370,7 @@ class Replication:
         self.look_for_audience()
         if not store.read_only:
             store.follow()
+            self._cut_off.begin()
             self._opened_at = store.last
             # A shard never loses a committed write, but an operator may promote any replica.
             safe = store.committed if self.node.is_member else 0
@@ -441,6 +450,8 @@ class Replication:
         """
         # After Store.lead(), the newest batch belongs to the store's current epoch.
         self._store.lead()
+        # The turn's time may be a replica's estimate, by which no command may delete a key.
+        self.node.begin_turn()
         # Refresh the time that replicas are sent, or their clocks would jump back.
         self._sent_time_ms = self._store.now_ms()
         self.deposed_by = 0

@@ -14,7 +14,7 @@ ended. That receiver gets the message Missed before any later notification, and 
 subscribers. A new leader cannot know what its predecessor has sent, so it tells all other shards.
 
 Not here: subscribers, which each node keeps for itself (node/pubsub.py); holding a message
-back until its position is committed (outbox.py).
+back until its position is committed (outbox.py); a node's plain replicas (replication/relay.py).
 Threading: the thread that owns the node.
 """
 
@@ -26,6 +26,7 @@ from typing import Final
 
 from marram.cluster.encoding import encode_message
 from marram.cluster.raft.member_messages import Missed, Published
+from marram.server.node.pubsub import NOTIFICATION_PREFIX
 from marram.server.raft.member import MemberState
 from marram.server.raft.mesh import Mesh
 from marram.server.raft.peers import Peer
@@ -33,8 +34,6 @@ from marram.server.sharding.outbox import Outbox
 from marram.server.sharding.shard import Shard
 
 UNSENT_MAX: Final = 16 << 20
-# The channels of keyspace notifications begin with "__keyspace@" or "__keyevent@".
-_NOTIFICATIONS: Final = b"__key"
 
 
 class Broadcast:
@@ -53,6 +52,7 @@ class Broadcast:
     def publish_here(self, channel: bytes, message: bytes, position: int) -> None:
         """SPUBLISH: send to the members of this shard, once `position` is committed."""
         published = Published(channel, message, is_sharded=True)
+        self._relay(published, position)
         self._outbox.put(position, lambda: self._forward(self._mesh.reached(), published))
 
     def publish(self, channel: bytes, message: bytes, position: int) -> None:
@@ -62,6 +62,7 @@ class Broadcast:
             self._forward(self._mesh.reached(), Published(channel, message))
             self._pass_on(self._other_shards(), Published(channel, message, is_for_all=True))
 
+        self._relay(Published(channel, message), position)
         self._outbox.put(position, send)
 
     def deliver(self, published: Published) -> None:
@@ -72,11 +73,16 @@ class Broadcast:
         node = self._node
         channels = node.shard_channels if published.is_sharded else node.channels
         channels.deliver(channel, message, 0)
+        self._relay(published, 0)
 
     def disconnect_subscribers(self) -> None:
         """Disconnect the subscribers of keyspace notifications, which may have missed some."""
-        for session in self._node.channels.subscribers(_NOTIFICATIONS):
-            session.close()
+        self._state.replication.relay.missed()
+
+    def _relay(self, published: Published, position: int) -> None:
+        """Send a message to those of this node's replicas that are no members."""
+        state = self._state
+        state.replication.relay.send(published, position, but=state.roster.members.all_nodes)
 
     # -- notifications between shards --------------------------------------------------------------
 
@@ -117,7 +123,7 @@ class Broadcast:
 
     def _pass_on(self, peers: Mapping[bytes, Peer | None], published: Published) -> None:
         """Send a message on its way between shards. peers: by receiver; None if not connected."""
-        if not published.channel.startswith(_NOTIFICATIONS):
+        if not published.channel.startswith(NOTIFICATION_PREFIX):
             self._forward(filter(None, peers.values()), published)
             return
         self._report_missed(peers, is_for_all=published.is_for_all)
@@ -143,6 +149,6 @@ class Broadcast:
         for peer in peers:
             if peer.unsent_bytes() < UNSENT_MAX:
                 peer.write(data)
-            elif published.channel.startswith(_NOTIFICATIONS):
+            elif published.channel.startswith(NOTIFICATION_PREFIX):
                 # Close later, because the end of a connection can make this node step down.
                 self._node.loop.call_later(0, partial(peer.close, "it reads too slowly"))

@@ -15,6 +15,7 @@ A replica's clock does not run by itself. It shows the last time that the primar
 expires on both at the same point, however the machines' clocks differ. It may even go back, which
 is safe because a replica's clock only hides keys (rule time-is-in-the-log). A promoted replica
 continues from the primary's time. If its own wall clock disagrees, the wall clock counts as wrong.
+While a replica's clock stands, its reads use an estimate (server/replication/cut_off.py).
 
 Threading: now_ms() and look() from any thread; everything else by one thread at a time.
 """

@@ -81,6 +81,8 @@ class Expiry:
     is_leading: the store is known not to be a follower, so its own clock decides about expiry.
     kept_since_ms: an upper bound for time_to_log(), which keeps rows that expire later from being
         dropped (Store.serve()).
+    hidden_ms: at a replica, reads hide what expires by this time, even if the clock is behind it
+        (rule estimate-only-hides); 0 at any other store.
     may_write: returns whether a server that leads may write on its own initiative now.
     count, field_count: how many expired keys and hash fields were deleted, here or by commands.
     on_expire, on_expire_fields: called under the lock with what is about to be deleted.
@@ -96,6 +98,7 @@ class Expiry:
         "began_ms",
         "count",
         "field_count",
+        "hidden_ms",
         "is_active",
         "is_leading",
         "is_paused",
@@ -123,6 +126,7 @@ class Expiry:
         self.is_paused: bool = False
         self.is_leading: bool = False
         self.kept_since_ms: int = NEVER_MS
+        self.hidden_ms: int = 0
         self.may_write: Callable[[], bool] = lambda: True
         self.on_expire: Callable[[list[tuple[int, bytes]]], None] | None = None
         self.on_expire_fields: Callable[[list[Change]], None] | None = None

@@ -37,6 +37,7 @@ from typing import Final, NamedTuple, TypeVar
 from marram.commands.spec import CommandError
 from marram.errors import Error, LogGone
 from marram.foundation.coding.event import Event, FeedPosition, Scope, read_feed_position, to_fields
+from marram.foundation.coding.slots import NO_SLOTS, Slots
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
@@ -80,6 +81,7 @@ class ChangesRequest(NamedTuple):
     wants_mark: the reply must include the history mark of its cursor.
     is_import: another shard asks, which imports slots. Only such a consumer may slow writers down.
     most_bytes: if positive, longer events are held back; needs `wants_mark` and a position.
+    needs: the slots that the store must have, because the consumer would not notice their move.
     """
 
     scope: Scope
@@ -91,6 +93,7 @@ class ChangesRequest(NamedTuple):
     wants_mark: bool
     is_import: bool
     most_bytes: int = 0
+    needs: Slots = NO_SLOTS
 
 
 class _Consumer:
@@ -249,6 +252,18 @@ class Feeds:
             self._hurry(consumer)
         elif (ahead := self._ahead.get(session)) is not None and ahead.on_cancel is not None:
             ahead.on_cancel(False)
+
+    def hurry_partial(self, find_part: Callable[[], Slots | None]) -> None:
+        """Answer the waiting requests that need slots which have moved. The next ones are refused.
+
+        find_part: returns the store's slots, or None if it has all.
+        """
+        waiting = [consumer for consumer in self._following if consumer.request.needs]
+        part = _outcome(find_part) if waiting else None
+        if isinstance(part, Slots):
+            for consumer in waiting:
+                if not consumer.request.needs <= part:
+                    self._hurry(consumer)
 
     def stop(self) -> None:
         """Answer all pending requests, and let no later request wait."""

@@ -114,7 +114,7 @@ def count_at_once(store: Store, counted: Counted) -> int | None:
 
     Call it under the store's lock, or on the one thread that writes.
     """
-    now_ms = 0 if counted.with_expired else store.now_ms()
+    now_ms = 0 if counted.with_expired else store.read_ms()
     engine, keyspace = store.engine, counted.keyspace
     if store.served is None and not counted.is_all and isinstance(engine, MemoryEngine):
         return _count_in_map(engine, counted, now_ms)
@@ -164,7 +164,7 @@ def count(store: Store, counted: Counted) -> tuple[int, int]:
                 if found is not None:
                     return found, store.last
                 engine, served = store.engine, store.served
-                now_ms = 0 if counted.with_expired else store.now_ms()
+                now_ms = 0 if counted.with_expired else store.read_ms()
                 pin: Pin = engine.snapshot(store.last)
                 may_run = passes_left and counted.is_all and served is None
                 run = engine.counting_pass(pin, counted.keyspace, now_ms) if may_run else None
@@ -205,7 +205,7 @@ def list_keys(
     with store.until_closed():
         with store.lock:
             store.check_open()
-            engine, served, now_ms = store.engine, store.served, store.now_ms()
+            engine, served, now_ms = store.engine, store.served, store.read_ms()
             pin: Pin = engine.snapshot(store.last)
         try:
             for rows in key_rows(store, pin, where, type_, now_ms):
