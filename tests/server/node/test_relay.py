@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from marram.server.replication import relay
+from marram.server.replication import unsent
 from marram.storage.bucket.restore import Purpose, restore
 from marram.storage.bucket.uploader import Uploader
 from tests.server.node.harness import Client, World
@@ -86,7 +86,7 @@ def test_a_subscriber_that_may_have_missed_a_notification_is_disconnected(
     if trouble == "cut off":
         net.cut(primary, middle)
     elif trouble == "not reading":
-        monkeypatch.setattr(relay, "UNSENT_BYTES_MAX", 0)
+        monkeypatch.setattr(unsent, "UNSENT_BYTES_MAX", 0)
     else:
         middle.client()("REPLICAOF", "NO", "ONE")
     primary.client()("SET", "k", "v")

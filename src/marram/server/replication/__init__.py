@@ -16,6 +16,7 @@ chain.py                how a replica contradicts the primary, also through a ch
 bucket_link.py          the link to a primary's backups, at a replica
 cut_off.py              which keys have expired at a replica without its primary
 relay.py                pub/sub messages on their way to the replicas
+unsent.py               the messages that wait for one replica
 push.py                 when new batches are sent to which replica
 ack_levels.py           the commit bound, and the waits for replicas
 far_replicas.py         the warning that writes wait long for a replica

@@ -81,8 +81,8 @@ class Broadcast:
 
     def _relay(self, published: Published, position: int) -> None:
         """Send a message to those of this node's replicas that are no members."""
-        state = self._state
-        state.replication.relay.send(published, position, but=state.roster.members.all_nodes)
+        relay, members = self._state.replication.relay, self._state.roster.members.all_nodes
+        relay.send(published.channel, published.message, position, published.is_sharded, members)
 
     # -- notifications between shards --------------------------------------------------------------
 
