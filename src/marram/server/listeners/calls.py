@@ -577,8 +577,8 @@ class Calls:
         One commit can wake thousands of feeds. They go on in the order in which they came here, and
         at least one does in every second turn, even if other clients use up all the time.
         """
-        waiting, is_turn_over = self._awaiting_turn, self._committer.is_turn_over
-        if not (waiting or is_turn_over()):
+        waiting = self._awaiting_turn
+        if not (waiting or self._committer.is_turn_over()):
             return
         token = object()
         waiting.append(token)
@@ -586,7 +586,7 @@ class Calls:
             while True:
                 was_first = waiting[0] is token
                 await asyncio.sleep(0)
-                if was_first or (waiting[0] is token and not is_turn_over()):
+                if was_first or (waiting[0] is token and not self._committer.is_turn_over()):
                     return
         finally:
             waiting.remove(token)
