@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from typing import ClassVar
 
 import pytest
@@ -18,10 +19,12 @@ from dogpile.testing.fixtures import (
 )
 
 import marram
+from tests.polling import until
 
 register_backend("marram", "marram.adapters.dogpile", "MarramBackend")
 
 DIRECTORY = tempfile.mkdtemp(prefix="marram-dogpile-")
+ENTRIES = b"marram-locks/{dogpile%2Fk}/"
 
 
 def teardown_module() -> None:
@@ -85,3 +88,20 @@ def test_the_backend_writes_beside_a_transaction_of_another_handle(tmp_path):
         assert region.get_or_create("k", lambda: 1) == region.get("k") == 1
         with pytest.raises(marram.InvalidArgument, match="not part of it"):
             region.get_or_create("other", lambda: db.put(b"k", b"1"))
+
+
+def test_a_thread_waits_for_the_value_that_its_creation_runner_is_making(tmp_path):
+    def refresh(cache, key, creator, mutex):
+        try:
+            until(lambda: cache.backend._location.db.count(ENTRIES) == 2, "the thread to wait")
+            cache.set(key, creator())
+        finally:
+            mutex.release()
+
+    with ThreadPoolExecutor(1) as pool:
+        region = make_region(async_creation_runner=lambda *args: pool.submit(refresh, *args))
+        region.configure("marram", arguments={"directory": str(tmp_path), "distributed_lock": True})
+        region.set("k", "old")
+        assert region.get_or_create("k", lambda: "new", expiration_time=0) == "old"
+        region.delete("k")
+        assert region.get_or_create("k", lambda: "made twice") == "new"

@@ -30,6 +30,7 @@ from marram.adapters.location import Location
 PREFIX = "dogpile/"
 
 _SECRET_MIN: Final = 16
+_YEAR_S: Final = 365 * 86_400.0
 _WAY_OUT: Final = (
     'Add a secret "pickle_key" to the arguments of configure() for signed pickles, or give '
     "make_region() a serializer and a deserializer"
@@ -116,7 +117,9 @@ class MarramMutex(CacheMutex):
 
     def acquire(self, wait: bool = True) -> bool:
         lock = self._location.db.lock(self._name, self._ttl)
-        if not lock.acquire(None if wait else 0.0):
+        # A thread that has handed the mutex to an async_creation_runner may wait for it again. The
+        # lock refuses that wait unless it has a limit.
+        if not lock.acquire(_YEAR_S if wait else 0.0):
             return False
         self._held.append(lock)
         return True
