@@ -9,6 +9,7 @@ Threading: everything on its event loop.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Coroutine, Generator
 from typing import Any, Protocol, Self
 
@@ -17,6 +18,8 @@ from marram.api.handles.watch import BufferedWatch, Closable, OnQuiet, ignore_qu
 from marram.errors import InvalidArgument
 from marram.foundation.coding.event import Event
 from marram.foundation.native.stack import check_stack
+
+_logger = logging.getLogger("marram.watch")
 
 
 class AsyncSource(Closable, Protocol):
@@ -95,10 +98,14 @@ class AsyncWatch(BufferedWatch[AsyncSource]):
         __anext__() calls this at once, because asyncio.wait_for() may await it only a turn later.
         """
         if self._is_pending and self._is_late and self._is_open:
-            raise InvalidArgument(
+            error = InvalidArgument(
                 "this watch has not started yet, so it would miss the changes since the call of "
-                "watch(). Start it where it is made: `watch = await db.watch()`"
+                "watch(). Start it where it is made: `watch = await db.watch()`, as in "
+                "`create_task(consume(await db.watch()))`"
             )
+            # The reader is often a task in the background, whose error the program never retrieves.
+            _logger.error("%s", error)
+            raise error
         self._is_pending = False
 
     async def _next(self) -> Event:
