@@ -184,7 +184,7 @@ def constructor(cls: type, name: str) -> tuple[str, str]:
                 if maker := re.match(r"Use (.+?)\.(?: |$)", ast.get_docstring(each) or ""):
                     return "", f"To get one, use {prose(maker[1])}."
                 return call_of(f"marram.{name}", arguments_of(each)), documented(each)
-        if is_dataclass(base) or hasattr(base, "_fields"):
+        if is_dataclass(base) or "_fields" in vars(base):
             fields = [ast.unparse(each) for each in node.body if isinstance(each, ast.AnnAssign)]
             return call_of(f"marram.{name}", fields), ""
     return "", ""
