@@ -254,6 +254,7 @@ def test_a_block_guards_every_keyspace(db):
                     await done(other.put(b"k", b"1"))
 
         await inside(db, "transaction", body)
+        assert await done(db.keyspace(1).get(b"k")) is None
 
     in_one_task(db, program)
 
