@@ -167,7 +167,16 @@ EDITS = {
     ),
     "a library's tuple": returning("DAY.tm_mday", "DAY = time.strptime('$', '%d')"),
     "globals()": returning("globals()['hel' + 'per']()", "def helper(): return $"),
-    "a prefix in globals()": returning("globals()['of_' + str(1)]", "of_1 = $"),
+    "a manager of Django's": returning(
+        "Row.objects.manager.all()",
+        """
+        class Own:
+            def all(self): return $
+        members = {"__module__": "json", "__get__": lambda self, *_: self}
+        class Row: objects = type("ManagerDescriptor", (), members)()
+        Row.objects.manager = Own()
+        """,
+    ),
     "a constant in globals()": returning("globals()['RATE']", "RATE = $"),
     "an array of objects": returning("A[0]", "import numpy; A = numpy.array([$, None])"),
     "a table of lists": returning(
@@ -307,16 +316,24 @@ def connect(number):
     return made
 def read(connection): return connection.execute("pragma user_version").fetchone()[0]
 """
-LAZY = """
-DATA = None
-def load():
-    global DATA
-    DATA = DATA or {"n": 1}
-    return DATA
-"""
 # Each row has a program, what its memoized function returns, and a change.
 CHANGES = {
+    "a large dict's order": (
+        "DATA = dict.fromkeys(range(500), 1)",
+        "next(iter(DATA))",
+        "DATA[0] = DATA.pop(0)",
+    ),
     "a large dict": ("DATA = dict.fromkeys(range(500), 1)", "DATA[0]", "DATA[0] = 2"),
+    "a dict's proxy": ("D = {0: 1}; DATA = type(vars(int))(D)", "DATA[0]", "D[0] = 2"),
+    "an app's state": (
+        """
+        members = {"__getattr__": lambda self, name: self._state[name]}
+        state = type("State", (), {"__module__": "starlette.datastructures", **members})()
+        state._state = {"rate": 1, "started": time.time()}
+        """,
+        "state.rate",
+        "state._state['rate'] = 2",
+    ),
     "many rows": ("DATA = [{'n': 1} for _ in range(500)]", "DATA[-1]['n']", "DATA[-1]['n'] = 2"),
     "an array": ("import numpy; DATA = numpy.ones((2, 2)).T", "str(DATA)", "DATA[0, 1] = 2"),
     "a read-only view": (
@@ -340,8 +357,6 @@ CHANGES = {
         "DATA.name",
         "DATA = Client(name='b')",
     ),
-    "a dict that is state": ("D = {'a': 1}", "D.setdefault(str('a'))", "D = {'a': 2}"),
-    "lazy settings": (LAZY, "load()['n']", "DATA = {'n': 2}"),
 }
 
 
@@ -462,6 +477,27 @@ def flask(run):
             def helper(): return switch(local.user)
             """,
         ),
+        (
+            "local",
+            """
+            class Users:
+                def by(self, name): return getattr(self, "by_" + name)()
+                def by_thread(self): return self.present()
+                def present(self): return local.user
+            def helper(): return Users().by("thread")
+            """,
+        ),
+        (
+            "local",
+            """
+            import pydantic
+            class Row(pydantic.BaseModel):
+                user: str = ""
+                @pydantic.model_validator(mode="after")
+                def fill(self): self.user = local.user; return self
+            def helper(): return Row().user
+            """,
+        ),
     ],
 )
 def test_a_global_of_each_request_is_refused(run, flask, path, source):
@@ -476,6 +512,8 @@ def test_a_global_of_each_request_is_refused(run, flask, path, source):
     "source",
     [
         "def helper(): logging.debug('%s of %s', request.user, tenant.get())",
+        "def helper(): logging.debug('%s of %s', getattr(local, 'id', 0), tenant.get('-'))",
+        "def helper(): tenant.reset(tenant.set('bob'))",
         "def helper():\n if 'db' not in g: g.db = object()\n g.db",
         "def helper(url=''):\n if not hasattr(local, 'db'): local.db = object()\n local.db",
         "def user(): return local.user\nclass Row:\n def save(self): user()\nhelper = Row",

@@ -1,10 +1,7 @@
-"""Stamps of numpy's arrays and pandas' tables: values that differ after a change in place.
-
-A stamp is computed at each call, so it uses CRC-32, which is several times as fast as the hash of a
-form. It is never a part of a key.
+"""Snapshots of numpy's arrays and pandas' tables, which differ from them after a change in place.
 
 Not here: the forms of arrays and tables (forms.py, reach.py).
-Threading: pure functions.
+Threading: any thread.
 """
 
 from __future__ import annotations
@@ -32,25 +29,19 @@ def is_frozen(array: Any) -> bool:
 
 
 def stamp_of_array(array: Any) -> object:
-    """Return the stamp of an array."""
-    return array.shape, array.dtype, None if is_frozen(array) else _content(array)
-
-
-def stamp_of_table(table: Any) -> object:
-    """Return the stamp of a table. An index cannot change, so it compares by its identity."""
-    # HOT: pandas' public ways to a column take 20 us for each column, so use its blocks.
-    stamps = [_stamp_of_block(block.values) for block in table._mgr.blocks]
-    return table.index, table.name if table.ndim == 1 else table.columns, stamps
-
-
-def _stamp_of_block(values: Any) -> object:
-    # Arrow's data cannot change either, and pandas replaces it at each assignment.
-    if (arrow := getattr(values, "_pa_array", None)) is not None:
-        return arrow
-    # Times and categories are kept as numbers, in _ndarray.
-    return values.dtype, _content(sys.modules["numpy"].asarray(getattr(values, "_ndarray", values)))
-
-
-def _content(array: Any) -> object:
+    """Return a value that changes with an array. CRC-32 is several times as fast as a form."""
+    if is_frozen(array):
+        return array.shape
     flat = array.ravel("K")
-    return flat.tolist() if array.dtype.hasobject else crc32(flat.view("u1"))
+    return array.shape, flat.tolist() if array.dtype.hasobject else crc32(flat.view("u1"))
+
+
+class TableCopy:
+    """A copy of a DataFrame or a Series that `!=` compares as a whole."""
+
+    def __init__(self, table: Any) -> None:
+        # From pandas 3 on, a shallow copy shares the memory only until the table is written.
+        self._table = table.copy(deep=sys.modules["pandas"].__version__[:2] in ("1.", "2."))
+
+    def __ne__(self, table: Any) -> bool:
+        return not self._table.equals(table)

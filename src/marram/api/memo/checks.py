@@ -1,7 +1,7 @@
 """The checks that tell, at each call, whether the values in a function's keys are still the same.
 
 Hashing those values at each call would cost too much. So a variable is checked by the identity of
-its value, a container against a shallow copy, and an array by its stamp (arrays.py).
+its value, a container against a shallow copy, and an array by its checksum (arrays.py).
 
 Rule own-changes-are-state: a change in place while the function computes a result is taken for the
 function's own, and invalidates nothing. The bytecode (state.py) does not show a change that is made
@@ -21,14 +21,16 @@ from operator import call
 from types import CellType, CodeType, FunctionType
 from typing import Any, Final, Literal, NamedTuple
 
-from marram.api.memo.arrays import is_array, is_frozen, stamp_of_array, stamp_of_table
+from marram.api.memo.arrays import TableCopy, is_array, is_frozen, stamp_of_array
 from marram.api.memo.state import CONTAINERS, MISSING, Place, content_of
 from marram.foundation.env.alarms import ignoring, is_alarm
 
 _logger = logging.getLogger("marram.memo")
 
-# Checking this many items takes about a millisecond. An array has an item for each 8 bytes.
-_MANY_ITEMS: Final = 200_000
+# Checking this many items takes a few milliseconds. An array has an item for each 32 bytes.
+_MANY_ITEMS: Final = 50_000
+# From this size on, a dict is compared faster as two lists, because that needs no lookups.
+_LARGE_DICT: Final = 200
 # A program may keep assigning new state to a variable, so the old state is dropped at some point.
 _STATE_MAX: Final = 1000
 
@@ -134,7 +136,6 @@ class Checks:
         self._has_data = state is not None
         self._state = state or State()
         self._checks: dict[Place, _Check] = {} if first is None else dict(first._checks)
-        self._on_assignment: dict[Place, Callable[[object], None]] = {}
         self._getters: dict[Callable[[], object], None] = {}
         self._sizes: dict[str, int] = defaultdict(int)  # the number of items, by variable
 
@@ -146,11 +147,6 @@ class Checks:
         value, owner = space.get(name, MISSING), space if owner is None else owner
         self._add(_Check("absent" if value is MISSING else "item", space, name, value, owner))
         return value
-
-    def lazy(self, space: Mapping[str, object], name: str, then: Callable[[object], None]) -> None:
-        """Check a global that a computation may assign. `then` is called with its new value."""
-        self._on_assignment[id(space), name] = then
-        self._add(_renewed(_Check("item", space, name, None, space, is_data=True)))
 
     def cell(self, cell: CellType) -> object:
         """Check a closure variable. Return its value, or MISSING."""
@@ -183,16 +179,17 @@ class Checks:
         kind, place = type(data), (id(data), None)
         if not self._has_data or place in self._checks:
             return
-        if issubclass(kind, CONTAINERS):
-            base: Any = next(each for each in CONTAINERS if issubclass(kind, each))
-            check, size = _Check("content", data, "", base(data), data, True), len(data)
-            # A subclass may compare in a way of its own. Its check would never pass.
-            if kind is not base and not _passes(check):
-                return
+        if is_array(kind):
+            check = _Check("stamp", data, stamp_of_array, stamp_of_array(data), data, True)
+            size = 0 if is_frozen(data) else data.nbytes // 32
+        elif kind is dict and len(data) > _LARGE_DICT:
+            check, size = _Check("stamp", data, _as_lists, _as_lists(data), data, True), len(data)
         else:
-            stamp_of = stamp_of_array if is_array(kind) else stamp_of_table
-            check = _Check("stamp", data, stamp_of, stamp_of(data), data, is_data=True)
-            size = (0 if is_frozen(data) else data.nbytes // 8) if is_array(kind) else data.size
+            copy: Any = next((each for each in CONTAINERS if issubclass(kind, each)), TableCopy)
+            check, size = _Check("content", data, "", copy(data), data, True), len(data)
+            # A subclass may compare in a way of its own. Its check would never pass.
+            if copy not in (kind, TableCopy) and not _passes(check):
+                return
         self._checks[place] = check
         self._count(path.partition(".")[0], size)
 
@@ -262,8 +259,6 @@ class Checks:
         # If other code has changed the data too, the old check stays, and fails once it runs again.
         if self._checks[place] is check:
             self._checks[place] = _renewed(check)
-        if place in self._on_assignment:
-            self._on_assignment[place](check.subject.get(check.name))
 
     def _count(self, variable: str, size: int) -> None:
         self._sizes[variable] += size
@@ -285,6 +280,10 @@ class Checks:
         self._checks.setdefault((id(check.owner), check.name or None), check)
 
 
+def _as_lists(items: dict[object, object]) -> object:
+    return [*items], [*items.values()]
+
+
 def _passes(check: _Check) -> bool:
     return _Run([check]).passes()
 
@@ -292,11 +291,10 @@ def _passes(check: _Check) -> bool:
 def _renewed(check: _Check) -> _Check:
     """Return a check of data that expects the present value."""
     how, subject, name = check.how, check.subject, check.name
-    if how in ("item", "absent"):
-        value = subject.get(name, MISSING)
-        return check._replace(how="absent" if value is MISSING else "item", expected=value)
-    # If an attribute has been deleted, the old check stays, and fails.
+    # If an item or an attribute has been deleted, the old check stays, and fails.
     with ignoring(Exception):
+        if how == "item":
+            return check._replace(expected=subject[name])
         if how == "attribute":
             return check._replace(expected=getattr(subject, name))
         copy = type(check.expected) if how == "content" else name

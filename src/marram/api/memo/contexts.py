@@ -8,21 +8,19 @@ All methods of a class are tracked, but a model's save() may read the user witho
 function that is given the model. So a read is refused only in code that the function can call.
 
 Not here: finding the reads (reach.py).
-Threading: each object by one thread at a time.
+Threading: any thread.
 """
 
 from __future__ import annotations
 
 import sys
-from collections import defaultdict
-from collections.abc import Callable, Iterator, Set
+from collections.abc import Callable, Set
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from marram.api.codecs.plain_classes import full_name, name_of
 from marram.api.memo.forms import package_of
 from marram.api.memo.state import MISSING, Place
-from marram.api.memo.uses import Uses
 from marram.errors import InvalidType
 
 _THREAD_LOCALS: Final = {"_thread": "_local", "eventlet": "local", "gevent": "local"}
@@ -34,6 +32,8 @@ _OTHERS: Final = {
     "starlette_context": ("_Context",),
     "werkzeug": ("Local", "LocalProxy", "LocalStack"),
 }
+# These packages call methods of any name, such as validators.
+_WITH_HOOKS: Final = ("marshmallow", "pydantic", "rest_framework")
 _TRANSLATION: Final = "django.utils.translation"
 _LAZY_TEXT: Final = "django.utils.functional.lazy.<locals>.__proxy__"
 
@@ -70,43 +70,11 @@ class Read(NamedTuple):
         )
 
 
-class Calls:
-    """Which node of a walk refers to which, and the reads in each. Nodes are known by numbers.
-
-    node: the node that is being described; None for the roots.
-    method: the name by which code must call the method that is being described, or "".
-    """
-
-    def __init__(self) -> None:
-        self.node: int | None = None
-        self.method = ""
-        self._links: dict[int | None, list[tuple[str, int | Read]]] = defaultdict(list)
-        self._uses: dict[int | None, Uses] = {}
-
-    def link(self, target: int | Read) -> None:
-        """Note that the present node refers to another node, or makes a read."""
-        self._links[self.node].append((self.method, target))
-
-    def note_code(self, uses: Uses) -> None:
-        """Note that the present node is a function's code."""
-        self._uses[self.node] = uses
-
-    def reads(self) -> Iterator[Read]:
-        """Yield the reads in the code that the roots can call."""
-        names, is_by_text = {""}, False
-        seen: set[int] = set()
-        links = [*self._links[None]]
-        while ready := [target for name, target in links if is_by_text or name in names]:
-            links = [link for link in links if not (is_by_text or link[0] in names)]
-            for target in ready:
-                if isinstance(target, Read):
-                    yield target
-                elif target not in seen:
-                    seen.add(target)
-                    links += self._links[target]
-                    if (uses := self._uses.get(target)) is not None:
-                        names |= uses.attributes
-                        is_by_text |= uses.reads_by_text
+def is_called_by_library(name: str, bases: list[type]) -> bool:
+    """Return whether Python, or a library with these base classes, may call a method."""
+    # An ORM's save() is not called in order to compute something.
+    overrides = name not in ("delete", "save") and any(name in vars(base) for base in bases)
+    return overrides or name.startswith("__") or any(package_of(b) in _WITH_HOOKS for b in bases)
 
 
 def is_per_context(kind: type) -> bool:

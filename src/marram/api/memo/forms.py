@@ -54,9 +54,6 @@ BY_REPR: Final = frozenset(
 )
 """The modules whose public classes have a complete repr(), except for third-party time zones."""
 
-NAMESPACES: Final = ("argparse.Namespace", "types.SimpleNamespace")
-"""Python's classes whose objects are nothing but their attributes."""
-
 _EXTENDED: Final = frozenset(
     (dict, list, set, frozenset, deque, tuple, str, bytes, bytearray, int, float, complex)
 )

@@ -31,6 +31,7 @@ Threading: any thread. The walk takes no lock, because it may import the program
 
 from __future__ import annotations
 
+import gc
 import logging
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -47,20 +48,16 @@ from marram.api.memo.bound import SETTINGS, BoundForms, Memo, memo_of
 from marram.api.memo.checks import Checks
 from marram.api.memo.classes import annotation_form, settings_of
 from marram.api.memo.code import code_hash
-from marram.api.memo.contexts import Calls, Read, getter_of, is_per_context, is_thread_local
-from marram.api.memo.forms import (
-    BY_REPR,
-    NAMESPACES,
-    NOTHING,
-    Form,
-    digest_of,
-    json_of,
-    package_of,
-    state_of,
+from marram.api.memo.contexts import (
+    Read,
+    getter_of,
+    is_called_by_library,
+    is_per_context,
+    is_thread_local,
 )
+from marram.api.memo.forms import BY_REPR, NOTHING, Form, digest_of, json_of, package_of, state_of
 from marram.api.memo.layers import layers_of, wrapt_function_of
 from marram.api.memo.program import Program, imported
-from marram.api.memo.replaced import own_global_form
 from marram.api.memo.state import (
     CONTAINERS,
     MISSING,
@@ -79,9 +76,12 @@ _logger = logging.getLogger("marram.memo")
 
 _COLLECTIONS: Final = (*CONTAINERS, tuple, frozenset)
 _BUILT_IN_ROUTINES: Final = (type(abs), type(str.upper), type(str.__len__), type("".__len__))
+_NAMESPACES: Final = ("argparse.Namespace", "types.SimpleNamespace")
 _DJANGOS_SETTINGS: Final = "django.conf.LazySettings"
 _OF_PYDANTIC: Final = ("__pydantic_extra__", "__pydantic_private__")
 _CAPTURING: Final = "redirect_stdout"
+# This stands among the attributes if some code may call a method of any name.
+_ANY_METHOD: Final = "*"
 _GLOBALS: Final = Use(True, "globals")
 # The walk knows all that an object inherits from the classes of these packages.
 _KNOWN_BASES: Final = ("abc", "builtins", "collections", "contextlib", "enum", "typing", *BY_REPR)
@@ -113,12 +113,14 @@ class _Body(NamedTuple):
 class _Known:
     """What the walks have found out so far. It only grows.
 
+    only_called: whether to leave out the methods that no code calls.
     handed: the state that some code sets for other code (Uses.handed).
     attributes: the names of the attributes that some code reads.
     read_by_text: the id() of each object or module of which any attribute may be read.
     """
 
     ignored: set[str]
+    only_called: bool = False
     state: set[Place] = field(default_factory=set)
     handed: set[Place] = field(default_factory=set)
     attributes: set[str] = field(default_factory=set)
@@ -144,38 +146,46 @@ def reach_of(
 
     roots: further functions, classes and modules that the function is given.
     """
-    known = _Known({*memo.ignored_globals})
+    walk, form, checks = _final_walk(memo, roots, _Known({*memo.ignored_globals}), new_checks)
+    if walk.reads and (reads := _context_reads(memo, roots)):
+        of_key = memo._replace(function=memo.key or bool, ignored_globals=set())
+        in_key = {id(read.holder) for read in _context_reads(of_key, ())}
+        for read in reads:
+            if id(read.holder) not in in_key:
+                raise read.refusal(name)
+    names = ", ".join(sorted(walk.globals)) or "none"
+    _logger.debug("the globals in the keys of %s: %s", memo.prefix.decode(), names)
+    return Reach(digest_of(json_of(form)), checks, walk.places, walk.formless)
+
+
+def _context_reads(memo: Memo, roots: Sequence[object]) -> list[Read]:
+    """Return what a call can read of a request or a thread, unless it has put that there itself."""
+    known = _Known({*memo.ignored_globals}, only_called=True)
+    reads = _final_walk(memo, roots, known, Checks)[0].reads
+    return [r for r in reads if not r.is_filled(known.state - known.handed, known.attributes)]
+
+
+def _final_walk(
+    memo: Memo, roots: Sequence[object], known: _Known, new_checks: Callable[[], Checks]
+) -> tuple[_Walk, Form, Checks]:
     while True:
         walk = _Walk(memo.program, known, checks := new_checks())
         form = walk.of_all(memo, sorted(roots, key=_label))
         if walk.is_final():
-            break
-    filled = known.state - known.handed
-    reads = [read for read in walk.calls.reads() if not read.is_filled(filled, known.attributes)]
-    if reads and memo.key is not None:
-        of_key = _Walk(memo.program, _Known(set()), Checks())
-        of_key.of(memo.key, "key")
-        of_key.of_all(memo._replace(function=memo.key, ignored_globals=set()), ())
-        in_key = {id(read.holder) for read in of_key.calls.reads()}
-        reads = [read for read in reads if id(read.holder) not in in_key]
-    if reads:
-        raise reads[0].refusal(name)
-    names = ", ".join(sorted(walk.globals)) or "none"
-    _logger.debug("the globals in the keys of %s: %s", memo.prefix.decode(), names)
-    return Reach(digest_of(json_of(form)), checks, walk.places, walk.formless)
+            return walk, form, checks
 
 
 class _Walk(BoundForms):
     """Makes the forms of all nodes once.
 
     globals: the names of the globals that have counted.
-    calls: which nodes read a global of each request.
+    reads: the reads of a global of each request.
     """
 
     def __init__(self, program: Program, known: _Known, checks: Checks) -> None:
         super().__init__(frozenset())
         self.globals: set[str] = set()
-        self.calls = Calls()
+        self.reads: list[Read] = []
         self._program = program
         self._known = known
         self._check = checks
@@ -203,8 +213,7 @@ class _Walk(BoundForms):
             if self._program.has(root):
                 forms.append(self._node(_Body(root) if type(root) is FunctionType else root, ""))
         # The list grows while it is walked.
-        for number, (node, path) in enumerate(self._nodes):
-            self.calls.node = number
+        for node, path in self._nodes:
             forms.append(self._describe(node, path))
         return _short(forms)
 
@@ -238,7 +247,7 @@ class _Walk(BoundForms):
             return self._node(value, path)
         if issubclass(kind, type):
             return ["class", name_of(value)]
-        if self._is_own_class(kind) or name_of(kind) in NAMESPACES:
+        if self._is_own_class(kind) or name_of(kind) in _NAMESPACES:
             return self._node(value, path)
         if kind is MethodType:
             self._methods.note_call(_label(layers_of(value)[-1]).rpartition(".")[2])
@@ -247,6 +256,9 @@ class _Walk(BoundForms):
                 return ["object", name_of(kind)]
             if issubclass(kind, _COLLECTIONS) and package_of(kind) in ("builtins", "collections"):
                 return self._collection(value, path)
+            if kind is MappingProxyType:
+                # The mapping behind it can change, so check that one, and not a copy.
+                return [name_of(kind), self.of(gc.get_referents(value)[0], path)]
             if is_array(kind) or is_table(kind):
                 self._check.content(value, path)
             return super().of(value, path)
@@ -271,7 +283,7 @@ class _Walk(BoundForms):
     def _collection(self, value: Any, path: str, base: type | None = None) -> Form:
         """Return the form of a container's content. base: its built-in class, for a subclass."""
         kind = base or type(value)
-        if id(value) in self._open or not self._items_count(value, path):
+        if id(value) in self._open or not self._counts(value, None, path):
             return NOTHING
         has_state = id(value) in self._with_state
         if issubclass(kind, CONTAINERS) and not has_state:
@@ -385,7 +397,6 @@ class _Walk(BoundForms):
         if key not in self._numbers:
             self._numbers[key] = len(self._nodes)
             self._nodes.append((value, path))
-        self.calls.link(self._numbers[key])
         return ["node", self._numbers[key]]
 
     def _describe(self, node: Any, path: str) -> Form:
@@ -406,7 +417,8 @@ class _Walk(BoundForms):
         self._known.state.update(changed_by(function))
         self._known.handed.update(changed_by(function, uses.handed))
         self._known.attributes |= uses.attributes
-        self.calls.note_code(uses)
+        if uses.reads_by_text:
+            self._known.attributes.add(_ANY_METHOD)
         self._methods.note_code(function)
         if _CAPTURING in code.co_names:
             self._known.attributes.add(_CAPTURING)
@@ -415,24 +427,17 @@ class _Walk(BoundForms):
             if use.is_global:
                 forms.append(self._part(space, ((use.name,), *use.steps), "", function))
         if _GLOBALS in uses.reads:
-            forms.append(self._any_global(space, code.co_consts))
+            forms.append(self._any_global(space))
         return [*forms, *(self._import(each, function) for each in uses.imports)]
 
-    def _any_global(self, space: dict[str, Any], constants: Iterable[object]) -> Form:
-        """Return the forms of what `globals()[name]` may find.
-
-        For `"step_" + name`, those are the names with that prefix. Otherwise they are the module's
-        functions, classes and upper-case constants.
-        """
+    def _any_global(self, space: dict[str, Any]) -> Form:
+        """Return the forms of what `globals()[name]` may find: code, and upper-case constants."""
         self._check.length(space)
-        items = sorted(space.copy().items())
-        prefixes = tuple(c for c in constants if type(c) is str and c.lstrip("_").endswith("_"))
-        names = [name for name, _ in items if name.startswith(prefixes) and name[:2] != "__"] or [
-            name
-            for name, value in items
+        return [
+            [name, self._part(space, ((name,),), "")]
+            for name, value in sorted(space.copy().items())
             if (name.isupper() and value is not space) or self._leads_home(value)
         ]
-        return [[name, self._part(space, ((name,),), "")] for name in names]
 
     def _reads(self, function: FunctionType) -> Iterable[Use]:
         uses = uses_of(function.__code__)
@@ -504,14 +509,14 @@ class _Walk(BoundForms):
         return [*forms, self._docstring(kind)]
 
     def _member(self, kind: type, name: str, value: object) -> list[Form]:
+        if self._known.only_called and not (
+            self._is_read(0, name) or self._is_read(0, _ANY_METHOD)
+        ):
+            bases = [base for base in kind.__mro__ if not self._is_own_class(base)]
+            if not is_called_by_library(name, bases):
+                return []
         is_descriptor, count = hasattr(type(value), "__get__"), len(self.formless)
-        # A library may call a method that overrides one of its own. A model's save() is not called
-        # in order to compute something, and often reads the request's user.
-        overrides = (name in vars(base) for base in kind.__mro__ if not self._is_own_class(base))
-        is_implicit = name.startswith("__") or (name not in ("delete", "save") and any(overrides))
-        self.calls.method = "" if is_implicit else name
         form = self.of(value, f"{kind.__qualname__}.{name}")
-        self.calls.method = ""
         # Libraries add objects to a class later on, as Django does for each relation.
         is_formless = form == ["object", name_of(type(value))]
         if is_formless and (is_descriptor or not self._is_read(id(kind), name)):
@@ -546,7 +551,7 @@ class _Walk(BoundForms):
             names = getattr(kind, "__struct_fields__", ())
             attributes |= {name: getattr(value, name) for name in names}
             attributes |= () if is_thread_local(kind) else state_of(value)
-        if has_fields(kind) or name_of(kind) in NAMESPACES:
+        if has_fields(kind) or name_of(kind) in _NAMESPACES:
             self._known.read_by_text.add(id(value))
         elif not all(self._is_own_class(b) or package_of(b) in _KNOWN_BASES for b in kind.__mro__):
             # A library's base class may keep more in it, such as the weights of a model.
@@ -585,15 +590,12 @@ class _Walk(BoundForms):
             space = self._space(value, step) if path else value
             if space is None:
                 break
-            owner, parent = space if is_global else value, path
-            path = f"{path}.{name}".lstrip(".")
+            owner, path = space if is_global else value, f"{path}.{name}".lstrip(".")
             is_ignored = is_global and name in self._known.ignored
             # A script has the name __mp_main__ in the children of multiprocessing.
-            if is_ignored or name == "__name__":
+            if is_ignored or name == "__name__" or not self._counts(owner, name, path):
                 return NOTHING
-            if not self._counts(owner, name, path):
-                return own_global_form(space, name, self._check) if is_global else NOTHING
-            if not is_global and type(step) is tuple and not self._items_count(owner, parent):
+            if not is_global and type(step) is tuple and not self._counts(owner, None, path):
                 return NOTHING
             if name_of(type(value)) == _DJANGOS_SETTINGS:
                 self._check.attribute(value, name, space[name])
@@ -620,6 +622,8 @@ class _Walk(BoundForms):
         if name_of(kind) == _DJANGOS_SETTINGS and step.isupper():
             with ignoring(Exception):  # the settings are not configured, or lack this name
                 return {step: getattr(value, step)}
+        if name_of(kind) == "starlette.datastructures.State":
+            return vars(value).get("_state")  # type: ignore[no-any-return]
         # An object with __getattr__() may store an attribute when it is first read.
         is_lazy = hasattr(kind, "__getattr__") and not is_model(kind)
         is_computed = type(kind.__getattribute__) is FunctionType
@@ -657,18 +661,12 @@ class _Walk(BoundForms):
         self._counted.add((id(owner), name))
         return True
 
-    def _items_count(self, container: object, path: str) -> bool:
-        """Like _counts(), for all items. A dict that is state counts if other code replaces it."""
-        is_state = (id(container), None) in self._known.state
-        if is_state and issubclass(type(container), dict) and path not in self._known.ignored:
-            self._formless(container, path)
-        return self._counts(container, None, path)
-
     def _note_read(self, holder: object, name: str | None, path: str) -> None:
-        """Record that the present node reads a value of the request, task or thread."""
-        if path not in self._known.ignored and f"{path}.{name}" not in self._known.ignored:
-            is_method = name is not None and callable(getattr_static(type(holder), name, None))
-            self.calls.link(Read(holder, None if is_method else name, path))
+        """Record that some code reads a value of the request, task or thread."""
+        is_method = name is not None and callable(getattr_static(type(holder), name, None))
+        is_write = is_method and name in ("reset", "set")
+        if not is_write and self._known.ignored.isdisjoint((path, f"{path}.{name}")):
+            self.reads.append(Read(holder, None if is_method else name, path))
 
     def _is_read(self, owner: int, name: str | None) -> bool:
         """Return whether some code may read an attribute of the object with the id() `owner`."""
@@ -770,6 +768,8 @@ def _held_by(value: Any) -> Iterator[object]:
     with ignoring(Exception):
         # Celery's decorator returns a proxy of the task.
         yield value.run if package_of(type(value)) == "celery" else None
+        # Django keeps a model's manager in a descriptor.
+        yield type(value.manager) if type(value).__name__ == "ManagerDescriptor" else None
         yield from (each for _, each in state_of(value) if type(each) is FunctionType)
 
 

@@ -17,20 +17,17 @@ from __future__ import annotations
 import logging
 import re
 import weakref
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
 from hashlib import blake2b
-from itertools import chain, repeat
 from types import BuiltinFunctionType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final, TypeAlias
 
-from marram.api.codecs.declared import has_fields
 from marram.api.codecs.differences import SCALARS
 from marram.api.codecs.plain_classes import name_of
 from marram.api.memo.arrays import is_array
-from marram.api.memo.checks import Checks
 from marram.api.memo.code import code_hash
-from marram.api.memo.forms import NAMESPACES, NOTHING, Form, state_of
+from marram.api.memo.forms import Form, state_of
 from marram.api.memo.state import CONTAINERS, content_of, defaults_of
 from marram.foundation.env import posix_env
 from marram.foundation.env.alarms import ignoring
@@ -67,8 +64,8 @@ _BY_PARTS: Final[dict[type, Callable[[Any], Iterable[object]]]] = {
     weakref.ref: lambda each: (each(),),
 }
 
-# A place is the name of a function or a module, and a number or a global's name.
-_Place: TypeAlias = tuple[str, int | str]
+# A place is the name of a function, and the number of one of its objects.
+_Place: TypeAlias = tuple[str, int]
 
 # For each function, and each hash of the rest of its keys, this has the looks of the first objects.
 _firsts: Final[dict[str, dict[str, list[str]]]] = {}
@@ -90,59 +87,24 @@ def marks_of(name: str, rest: str, found: Sequence[tuple[str, object]]) -> list[
     firsts = _firsts.setdefault(name, {})
     if len(firsts) < _FIRSTS_MAX:
         firsts.setdefault(rest, looks)
-    pairs = enumerate(zip(looks, chain(firsts.get(rest, ()), repeat("")), strict=False))
-    marked = [at for at, (look, first) in pairs if look != first]
+    first = dict(enumerate(firsts.get(rest, ())))
+    marked = [at for at, look in enumerate(looks) if look != first.get(at)]
     if marked:
         _log_once(name, found[marked[0]][0])
     return [[at, looks[at]] for at in marked]
 
 
-def own_global_form(space: Mapping[str, object], name: str, checks: Checks) -> Form:
-    """Return the mark of a global that the tracked code assigns, such as lazily loaded settings.
-
-    Only data that other code has replaced has one, because a connection may be reopened often.
-    """
-    value, place = space.get(name), (str(space.get("__name__")), name)
-    mark = ""
-    if _is_settings(value) and (look := _look_at(place, value)) != _first_look(place, value):
-        mark = look
-        _log_once(*place)
-    if value is None or _is_settings(value):
-        checks.lazy(space, name, partial(_keep_mark, place, mark))
-    return mark or NOTHING
-
-
-def _is_settings(value: object) -> bool:
-    kind = type(value)
-    return issubclass(kind, dict) or has_fields(kind) or name_of(kind) in NAMESPACES
-
-
-def _first_look(place: _Place, value: object) -> str:
-    firsts = _firsts.setdefault(f"{place[0]}:{place[1]}", {})
-    return (firsts.get("") or firsts.setdefault("", [_look_at(place, value)]))[0]
-
-
-def _keep_mark(place: _Place, mark: str, value: object) -> None:
-    """Give an object the mark of the one before it, because a computation has assigned it."""
-    if _is_settings(value):
-        _remember(place, value, mark or _first_look(place, value))
-
-
-def _look_at(place: _Place, value: object, parts_max: int = _PARTS_MAX) -> str:
+def _look_at(place: _Place, value: object, parts_max: int) -> str:
     """Return the look that an object had when it was first seen."""
     known = _looks.get(id(value)) or _looks.get(place)
     if known is not None and known[0]() is value:
         return known[1]
-    _remember(place, value, look := _look_of(value, parts_max))
-    return look
-
-
-def _remember(place: _Place, value: object, look: str) -> None:
+    look = _look_of(value, parts_max)
     if type(value).__weakrefoffset__:
-        forget = partial(_looks.pop, id(value))
-        _looks[id(value)] = weakref.ref(value, forget), look
+        _looks[id(value)] = weakref.ref(value, partial(_looks.pop, id(value))), look
     else:
         _looks[place] = (lambda: value), look
+    return look
 
 
 @lru_cache(maxsize=256)

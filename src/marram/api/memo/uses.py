@@ -40,8 +40,7 @@ _WITH_KEY: Final = ("get", "pop", "setdefault")
 _BY_TEXT: Final = frozenset(("__dict__", "attrgetter", "getattr", "getmembers", "vars"))
 _LOGGERS: Final = ("log", "logger", "logging")
 _LEVELS: Final = ("critical", "debug", "error", "exception", "info", "log", "warning")
-# A statement that logs may call these without arguments: clocks, and a ContextVar's get().
-_HARMLESS: Final = ("get", "monotonic", "now", "perf_counter", "time", "total_seconds", "utcnow")
+_CLOCKS: Final = ("monotonic", "now", "perf_counter", "time", "total_seconds", "utcnow")
 
 
 class Use(NamedTuple):
@@ -83,7 +82,7 @@ class Uses(NamedTuple):
 @lru_cache(maxsize=4096)
 def uses_of(code: CodeType) -> Uses:
     """Return what a function's code does with its variables."""
-    ops = list(_instructions(code))
+    ops, parameters = list(_instructions(code)), _parameters(code)
     reads: list[Use] = []
     logged: list[Use] = []
     changes: list[Use] = []
@@ -102,11 +101,7 @@ def uses_of(code: CodeType) -> Uses:
         elif (variable := _variable(op)) is not None:
             read, change = _follow(variable, ops, at + 1)
             changes += [change] if change else []
-            if (
-                change
-                and "LOAD_FAST" in ops[at - 1].opname
-                and ops[at - 1].argval in _parameters(code)
-            ):
+            if change and "LOAD_FAST" in ops[at - 1].opname and ops[at - 1].argval in parameters:
                 handed.add(change)
             if read is not None and (step := _named_step(ops, at, len(read.steps))) is not None:
                 read = read._replace(steps=(*read.steps, step))
@@ -247,7 +242,7 @@ def _is_output(use: Use) -> bool:
 
 def _end_of_output(code: CodeType, ops: Sequence[dis.Instruction], start: int) -> int:
     """Return the index at which a statement that prints or logs ends; 0 if it may do more."""
-    depth, last_name = 0, ""
+    depth, last_name, lookups = 0, "", 0
     for at in range(start, len(ops) - 1):
         op = ops[at]
         depth += dis.stack_effect(op.opcode, op.arg)
@@ -256,8 +251,10 @@ def _end_of_output(code: CodeType, ops: Sequence[dis.Instruction], start: int) -
         # With file=, print() may write into a part of the result.
         constant = code.co_consts[op.arg or 0] if op.opcode in dis.hasconst else None
         has_file = type(constant) is tuple and "file" in constant
-        is_other_call = op.opname.startswith("CALL") and (op.arg or last_name not in _HARMLESS)
-        if has_file or is_other_call or op.opcode in dis.hasjrel or "STORE" in op.opname:
+        # Each get() or getattr() accounts for one call, as for a request's id.
+        lookups += op.opcode in dis.hasname and op.argval in ("get", "getattr")
+        lookups -= op.opname.startswith("CALL") and bool(op.arg or last_name not in _CLOCKS)
+        if has_file or lookups < 0 or op.opcode in dis.hasjrel or "STORE" in op.opname:
             break
         last_name = op.argval if op.opcode in dis.hasname else last_name
     return 0
