@@ -613,8 +613,9 @@ def test_a_dump_of_a_shards_backup_lacks_the_keys_that_it_has_given_away(
             take(second, range(8192))
             until(lambda: b"swept" in ask(first, "CLUSTER", "STATUS"), "the move to end")
             copy = copy_of(first, tmp_path / "backup")
-    lines = cli.ok("dump", "--dir", copy).splitlines()
-    assert [json.loads(line)["key"].encode() for line in lines] == kept
+    done = cli("dump", "--dir", copy)
+    assert done.code == 0 and "only one of several shards" in done.error
+    assert [json.loads(line)["key"].encode() for line in done.text.splitlines() if line] == kept
 
 
 def test_a_rebalance_plans_after_the_moves_that_are_in_flight(cli: Cli, tmp_path: Path) -> None:

@@ -54,8 +54,9 @@ def test_a_surviving_and_a_restored_shard_merge_into_one_store(cli: Cli, tmp_pat
         db.put_many(data)
     cli.ok("restore", tmp_path / "b/data", "--dir", tmp_path / "restored")
     for part in ("a/data", "restored"):
-        dump = cli.ok("dump", "--dir", tmp_path / part)
-        cli.ok("load", "--dir", tmp_path / "merged", stdin=dump.encode())
+        dump = cli("dump", "--dir", tmp_path / part)
+        assert dump.code == 0 and "only one of several shards" in dump.error
+        cli.ok("load", "--dir", tmp_path / "merged", stdin=dump.out)
     with marram.open(tmp_path / "merged") as db:
         assert dict(db.items()) == data
 
