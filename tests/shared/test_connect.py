@@ -95,6 +95,7 @@ def test_errors_keep_their_attributes_across_processes() -> None:
         marram.Corruption("bad", "/a", 3),
         marram.InvalidArgument("no"),
         OSError(errno.ENOSPC, "full", "/a"),
+        OSError("the bucket has not answered"),
     ):
         found = decode_error(encode_error(error))
         assert (type(found), str(found)) == (type(error), str(error))
