@@ -18,6 +18,7 @@ from marram.cli.app import run
 from marram.diskcache import Cache
 from marram.errors import InvalidArgument, NotAStore
 from marram.storage.bucket import lost
+from marram.storage.bucket.archive import COPIES
 from tests.polling import until
 from tests.ports import free_ports
 from tests.server.serving import Running, config_for
@@ -72,6 +73,17 @@ def await_obstacle(nodes: list[Running], text: str) -> None:
 def new_bucket(tmp_path: Path) -> str:
     (tmp_path / "new").mkdir()
     return str(tmp_path / "new")
+
+
+def failing_bucket(tmp_path: Path) -> str:
+    """Return a new bucket that cannot be listed until its file COPIES is removed."""
+    Path(url := new_bucket(tmp_path), COPIES).touch()
+    return url
+
+
+def has_waited(data: Path, caplog: pytest.LogCaptureFixture) -> bool:
+    logs = caplog.text + "".join(each.read_text() for each in data.glob("owner.log"))
+    return "The start waits" in logs
 
 
 def check_restores(place: str, data: Path) -> None:
@@ -149,16 +161,17 @@ def test_a_list_of_empty_nodes_founds_no_shard_beside_a_lost_stores_bucket(
 # -- a bucket that fails ---------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("way", ["program", "server", "founder"])
-def test_no_store_is_founded_while_its_bucket_fails(
-    tmp_path: Path, bucket: str, way: str, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("way", STARTS)
+def test_a_missing_directory_of_backups_ends_the_start_at_once(
+    tmp_path: Path, bucket: str, way: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(lost, "ANSWER_WAIT_S", 0)
+    data = tmp_path / "data"
     os.rename(bucket, f"{bucket}.away")
     with pytest.raises(OSError, match=r"cannot tell whether.*start once without .*backup.to"):
-        STARTS[way](tmp_path / "data", bucket)
+        STARTS[way](data, bucket)
+    assert not has_waited(data, caplog)
     os.rename(f"{bucket}.away", bucket)
-    check_restores(bucket, tmp_path / "data")
+    check_restores(bucket, data)
 
 
 def test_no_store_is_founded_while_its_folder_fails(
@@ -171,23 +184,26 @@ def test_no_store_is_founded_while_its_folder_fails(
     serve(tmp_path / "data", backup_dir=str(tmp_path / "missing"), backup_every=900)
 
 
-@pytest.mark.parametrize("is_home", [False, True])
 @pytest.mark.parametrize("way", STARTS)
 def test_a_first_start_waits_for_its_bucket(
-    tmp_path: Path, way: str, is_home: bool, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, way: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    data, url = tmp_path / "data", str(tmp_path / "new")
-    more = {"restore_from": url} if is_home else {}
+    data, url = tmp_path / "data", failing_bucket(tmp_path)
     with ThreadPoolExecutor() as pool:
-        start = pool.submit(STARTS[way], data, url, **more)
-
-        def logs() -> str:
-            return caplog.text + "".join(each.read_text() for each in data.glob("owner.log"))
-
-        until(lambda: "The start waits" in logs())
-        new_bucket(tmp_path)
+        start = pool.submit(STARTS[way], data, url)
+        until(lambda: has_waited(data, caplog))
+        os.remove(f"{url}/{COPIES}")
         start.result()
     assert (data / "version").exists()
+
+
+def test_a_restore_does_not_wait_for_its_own_bucket(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    data, url = tmp_path / "data", failing_bucket(tmp_path)
+    with pytest.raises(NotADirectoryError):
+        marram.open(data, backup_to=url, restore_from=url)
+    assert not has_waited(data, caplog)
 
 
 def test_a_list_founds_its_shard_only_once_the_bucket_answers(tmp_path: Path) -> None:

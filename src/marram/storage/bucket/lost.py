@@ -7,6 +7,7 @@ another URL would even supersede those backups.
 
 A bucket or a folder that fails or hangs may have such backups too. So no store begins until that
 place has answered. A start waits for it, because a new bucket may come up together with its server.
+It does not wait for a directory that is missing, which is more likely mistyped or not created.
 
 Not here: which servers found a store (server/empty_start.py), and which programs
 (api/embedded/bucket.py).
@@ -91,18 +92,18 @@ class Question:
         return self._answer
 
     def wait(self) -> bool:
-        """Return the answer. Raises BucketUnavailable after ANSWER_WAIT_S without one; Error."""
+        """Return the answer. Raises BucketUnavailable if none comes within ANSWER_WAIT_S; Error."""
         env, has_warned = self._env, False
         began_ns = env.monotonic_ns()
         while True:
             try:
                 return self.poll(_RETRY_S)
             except BucketUnavailable as error:
-                # Waiting does not cure a wrong setting, such as a wrong key.
+                # Waiting does not cure marram's own refusals, such as Forked.
                 if isinstance(self._failure, Error):
                     raise self._failure from None
                 waited_ns = env.monotonic_ns() - began_ns
-                if waited_ns >= ANSWER_WAIT_S * 1e9:
+                if waited_ns >= ANSWER_WAIT_S * 1e9 or isinstance(self._failure, FileNotFoundError):
                     raise BucketUnavailable(
                         f"{error}. Start again once it can be read. To begin a new store before "
                         f"that, start once without {self._option}"
@@ -159,11 +160,14 @@ def restore_at_start(
     has none and is not `target`. Also raises what Question.wait() and restore() raise.
     """
     is_home = target is not None and target.url == source.url
-    if target is not None and not source.bucket.env.exists(f"{directory}/{VERSION}"):
-        # Ask even if the URLs are the same, to wait for a bucket that is still coming up.
-        option = " and ".join(names) if is_home else names.backup_to
-        if has_backups(target, option).wait() and not is_home and not _has_all_of(source, target):
-            raise InvalidArgument(why_superseded(source.url, target.url, names))
+    if (
+        target is not None
+        and not is_home
+        and not source.bucket.env.exists(f"{directory}/{VERSION}")
+        and has_backups(target, names.backup_to).wait()
+        and not _has_all_of(source, target)
+    ):
+        raise InvalidArgument(why_superseded(source.url, target.url, names))
     try:
         restore_if_empty(source, directory, purpose, engine, may_begin_empty=is_home)
     except NoBackups:
