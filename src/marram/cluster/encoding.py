@@ -129,6 +129,7 @@ _LAYOUTS: Final = (
     _Layout(
         9, messages.Testimony, node_id=ID, store_id=ID, newest=MARK, has_followed=FLAG, address=TEXT
     ),
+    _Layout(10, messages.Delivered, size_bytes=U64),
     # From an upstream.
     _Layout(16, messages.Challenge, version=U16, nonce=NONCE, run_id=ID, parameters=SHORT_BYTES),
     _Layout(17, messages.Compare, marks=MARKS),

@@ -104,6 +104,46 @@ def test_a_client_that_has_subscribed_during_an_outage_is_disconnected_at_its_en
     assert (state(middle), client.closed) == ("STREAMING", True)
 
 
+@pytest.mark.parametrize("trouble", ["outage", "overflow"])
+def test_a_subscriber_is_disconnected_once_the_replica_has_the_write_that_it_has_missed(
+    net: Net, trouble: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the client could subscribe again, read the old value, and never learn the new."""
+    primary, middle, last = chain(net)
+    if trouble == "outage":
+        net.cut(primary, middle)
+        net.advance(16_000)
+    else:
+        monkeypatch.setattr(unsent, "UNSENT_BYTES_MAX", 0)
+    net.unsynced.add(primary)
+    primary.client()("SET", "k", "v")
+    net.heal()
+    net.advance(2000)
+    clients = [subscriber(world, "SUBSCRIBE", EVENTS) for world in (middle, last)]
+    assert (state(middle), middle.client()("GET", "k")) == ("STREAMING", None)
+    net.unsynced.clear()
+    net.advance(200)
+    assert [client.closed for client in clients] == [True, True]
+
+
+@pytest.mark.parametrize("size_bytes", [1, 50_000])
+def test_a_write_overtakes_a_flood_of_messages(net: Net, size_bytes: int) -> None:
+    """Behind the flood it would reach the replica so late that the primary went on alone."""
+    primary, middle, _ = chain(net)
+    publisher, client = primary.client(), subscriber(middle, "SUBSCRIBE", "c")
+    sent = [b"%*d" % (size_bytes, at) for at in range(1_000_000 // (size_bytes + 200))]
+    net.delay_ms = lambda: 20
+    for text in sent:
+        publisher("PUBLISH", "c", text)
+    net.advance(5)
+    primary.client()("SET", "k", "v")
+    while middle.store.last < primary.store.last:
+        net.advance(1)
+    assert 0 < len(client.messages) < len(sent) // 2
+    net.advance(500)
+    assert texts(client) == sent
+
+
 @pytest.mark.parametrize("upstream", "ab")
 def test_the_nodes_of_a_cluster_and_a_replica_get_each_message_once(
     net: Net, upstream: str

@@ -1,5 +1,11 @@
 """The pub/sub messages that wait for one replica, within a limit of memory.
 
+Only WINDOW_BYTES of them are on the link at a time. Batches share that link, and a replica that got
+those late would hold up acknowledged writes, until its primary went on alone.
+
+Missed waits in line like the message that it stands for. If it came before that message's write, a
+client could subscribe again, read the old value, and never learn the new one (P13).
+
 Not here: why they wait, and what a replica does with them (relay.py).
 Threading: the thread that owns the node.
 """
@@ -12,6 +18,10 @@ from typing import Final
 from marram.cluster.raft.member_messages import Missed, Published
 
 UNSENT_BYTES_MAX: Final = 16 << 20
+WINDOW_BYTES: Final = 256 << 10
+REPORT_BYTES: Final = WINDOW_BYTES // 4
+"""A replica sends Delivered whenever it has handled this much."""
+MISSED: Final = Missed(is_for_all=False)
 # A waiting message takes about this much memory besides its channel and its text.
 _MESSAGE_BYTES: Final = 200
 
@@ -19,35 +29,41 @@ _MESSAGE_BYTES: Final = 200
 class Unsent:
     """The messages that wait for one replica.
 
-    has_missed: the replica must get Missed before any further message.
+    in_flight_bytes: the size of those that were taken, and are not reported as delivered.
     """
 
     def __init__(self) -> None:
-        self.has_missed: bool = False
-        self._waiting: deque[tuple[int, Published]] = deque()
+        self.in_flight_bytes: int = 0
+        self._waiting: deque[tuple[int, Published | Missed]] = deque()
         self._size_bytes = 0
 
-    def __bool__(self) -> bool:
-        return bool(self._waiting)
-
-    def put(self, published: Published, position: int, buffered_bytes: int) -> None:
-        """Add a message, or drop it. buffered_bytes: what the link's socket has yet to send."""
-        if self._size_bytes + buffered_bytes >= UNSENT_BYTES_MAX:
-            self.has_missed = True
+    def put(self, message: Published | Missed, position: int) -> None:
+        """Add a message that follows the log up to `position`, or Missed if there is no room."""
+        waiting = self._waiting
+        if self._size_bytes >= UNSENT_BYTES_MAX:
+            message = MISSED
+        if message is MISSED and waiting and waiting[-1][1] is MISSED:
+            waiting[-1] = max(position, waiting[-1][0]), MISSED
         else:
-            self._waiting.append((position, published))
-            self._size_bytes += _size_of(published)
+            waiting.append((position, message))
+            self._size_bytes += size_of(message)
 
-    def take(self, received: int) -> list[Published | Missed]:
-        """Remove and return what may be sent to a replica that has the log up to `received`."""
-        due: list[Published | Missed] = [Missed(is_for_all=False)] if self.has_missed else []
-        self.has_missed = False
-        while self._waiting and self._waiting[0][0] <= received:
-            _, published = self._waiting.popleft()
-            self._size_bytes -= _size_of(published)
-            due.append(published)
-        return due
+    def is_due(self, received: int) -> bool:
+        """Whether a message may be sent to a replica that has the log up to `received`."""
+        waiting = self._waiting
+        return bool(waiting) and waiting[0][0] <= received and self.in_flight_bytes < WINDOW_BYTES
+
+    def take(self) -> Published | Missed:
+        """Remove and return the oldest message."""
+        _, message = self._waiting.popleft()
+        size_bytes = size_of(message)
+        self._size_bytes -= size_bytes
+        self.in_flight_bytes += size_bytes
+        return message
 
 
-def _size_of(published: Published) -> int:
-    return len(published.channel) + len(published.message) + _MESSAGE_BYTES
+def size_of(message: Published | Missed) -> int:
+    """Return what a message counts for in the limits. Both ends of a link must agree on that."""
+    if isinstance(message, Missed):
+        return _MESSAGE_BYTES
+    return len(message.channel) + len(message.message) + _MESSAGE_BYTES

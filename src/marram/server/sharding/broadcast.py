@@ -73,7 +73,7 @@ class Broadcast:
         node = self._node
         channels = node.shard_channels if published.is_sharded else node.channels
         channels.deliver(channel, message, 0)
-        self._relay(published, 0)
+        self._relay(published, node.store.last)
 
     def disconnect_subscribers(self) -> None:
         """Disconnect the subscribers of keyspace notifications, which may have missed some."""
