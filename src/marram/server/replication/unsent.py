@@ -17,7 +17,8 @@ from typing import Final
 
 from marram.cluster.raft.member_messages import Missed, Published
 
-UNSENT_BYTES_MAX: Final = 16 << 20
+UNSENT_BYTES_MAX: Final = 64 << 20
+"""This holds a burst: a server takes messages in faster than a healthy replica can get them."""
 WINDOW_BYTES: Final = 256 << 10
 REPORT_BYTES: Final = WINDOW_BYTES // 4
 """A replica sends Delivered whenever it has handled this much."""
