@@ -56,6 +56,20 @@ def test_keyspaces_work_until_a_rebalance_which_says_so_beforehand(
         )
 
 
+def test_a_shard_without_slots_moves_no_key_of_a_dump_to_another_keyspace(
+    cli: Cli, tmp_path: Path
+) -> None:
+    with group(tmp_path / "a") as first, group(tmp_path / "b", first) as second:
+        await_rest(first, second)
+        # Each keyspace takes several replies, and the other shard's copy comes between them.
+        rows = [(keyspace, f"{number:04}") for keyspace in (0, 3) for number in range(2500)]
+        with marram.connect(f"marram://{address_of(first)}") as db:
+            for keyspace in (0, 3):
+                db.keyspace(keyspace).put_many({b"%04d" % number: b"" for number in range(2500)})
+        dumped = map(json.loads, cli.ok("dump", "--connect", address_of(first)).splitlines())
+        assert [(row.get("keyspace", 0), row["key"]) for row in dumped] == rows
+
+
 def test_rebalance_says_that_it_knows_only_one_shard(cli: Cli, tmp_path: Path) -> None:
     with group(tmp_path) as only:
         await_groups(only, 1)
