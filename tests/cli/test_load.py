@@ -137,9 +137,27 @@ def test_a_quote_in_the_header_swallows_no_rows(cli):
     assert cli.ok("load", "--key", "id", "--dir", "other", stdin=wrapped) == "OK (1 records)\n"
 
 
-def test_a_cell_that_may_have_swallowed_rows_is_noted(cli):
-    done = cli("load", "--key", "id", "--dir", "data", stdin=b'id,a\n1,"x\n2,y"\n3,"x\n4,y"\n')
-    assert done.text == "OK (2 records)\n" and "lines 2 to 3 are one row" in done.error
+@pytest.mark.parametrize("table", [b'id,a\n1,"x\n2,y"\n', b'id\n"Heroes\nSingle 12"\n'])
+def test_a_cell_that_may_have_swallowed_rows_is_refused(cli, table):
+    load = partial(cli, "load", "--key", "id", stdin=table)
+    done = load()
+    assert (done.code, os.listdir()) == (1, []) and "lines 2 to 3 are one row" in done.error
+    assert load("--quotes").text == "OK (1 records)\n"
+    assert load("--no-quotes").text == "OK (2 records)\n"
+
+
+@pytest.mark.parametrize("rows", ["1|a|b|\n2|c|\n", "2|c|\n1|a|b|\n", "1|a|b||\n2|c||\n"])
+def test_a_delimiter_within_a_cell_shifts_no_row_whose_last_cell_is_empty(cli, rows):
+    load = partial(cli, "load", "--key", "id", stdin=f"id|name|note\n{rows}|||||\n".encode())
+    assert "1 record skipped" in load().err.decode()
+    assert stored() == {"2": {"id": "2", "name": "c", "note": ""}}
+    assert load("--pad-rows").text == "OK (2 records)\n"
+
+
+@pytest.mark.parametrize("top", ["id,a\n--,-\n1,x", "|id|a|\n|:--| --- |\n|1|x|", "id|a\n--+-\n1|x"])
+def test_a_line_of_dashes_below_the_header_is_no_record(cli, top):
+    cli.ok("load", "--key", "id", stdin=top.encode())
+    assert stored() == {"1": {"id": "1", "a": "x"}}
 
 
 @pytest.mark.parametrize("delimiter", [b"\t", b"|"])
@@ -173,11 +191,6 @@ def test_quotes_that_may_be_ordinary_characters_join_no_cells(cli):
     table = b'id\ttitle\tsize\tyear\n1\t"Heroes\t12"\t1977\n'
     done = cli("load", "--key", "id", "--dir", "data", stdin=table)
     assert done.code == 1 and "line 2" in done.error and "--no-quotes" in done.error
-
-
-def test_a_quote_that_may_have_swallowed_rows_of_one_column_is_noted(cli):
-    done = cli("load", "--key", "id", "--dir", "data", stdin=b'id\n"Heroes\nLow\nSingle 12"\n')
-    assert "lines 2 to 4 are one row" in done.error
 
 
 @pytest.mark.parametrize("cell", ["text\n", "text\r\n", "a\tb"])

@@ -168,7 +168,7 @@ def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str | 
     help="Whether a table's cells may be quoted [yes, but stop where that is in doubt].",
 )
 @click.option(
-    "--pad-rows", is_flag=True, help="Take the missing cells at the end of a row for empty ones."
+    "--pad-rows", is_flag=True, help="Accept rows with too few or too many empty cells at the end."
 )
 @click.option(
     "--one-header/--many-headers",

@@ -7,8 +7,9 @@ data may have that name too, so the file is refused if the text above the header
 of the table.
 
 Where a row has two readings, the parser does not choose. A row with too few cells may be cut off,
-so it is skipped. A row that may be another header, or a row of totals, stops the reading. Dialect
-decides each case.
+and a row with more cells than the others may have a delimiter within a cell, so both are skipped. A
+row that may be another header, a row of totals, or several rows between two quotes stop the
+reading. Dialect decides each case.
 
 Not here: encodings (text_stream.py), and duplicates (records.py).
 Threading: one thread.
@@ -53,7 +54,7 @@ class Dialect(NamedTuple):
     """What the user has said about a table. None means that it is not known.
 
     quotes: whether cells may be quoted.
-    pads: whether a row may omit the empty cells at its end.
+    pads: whether a row may have too few or too many empty cells at its end.
     has_one_header: True if all rows below the header are data; False if later headers may reorder,
     add or drop columns.
     """
@@ -138,7 +139,10 @@ def _records(
         report.note(f"the header is on line {header.line}; the text above it is not loaded")
     names, unnamed, named, key_at = _layout(header, key)
     known, may_repeat = _lowered(names), not dialect.has_one_header
-    for line, cells in _rows(text, header, key, report, dialect.quotes):
+    surplus = _usual_surplus(head, header, dialect.quotes)
+    for line, cells in _rows(text, header, key, dialect.quotes):
+        if line == header.line + 1 and may_repeat and _is_underline(cells):
+            continue
         names_key = may_repeat and key.lower() in map(str.lower, map(str.strip, cells))
         if names_key and (again := _as_header(cells, header, key)):
             # With a single column, even an equal row may be data, as "word" in a list of words.
@@ -153,9 +157,10 @@ def _records(
             known = _lowered(names)
             continue
         if len(cells) != (width := len(names)):
-            is_short = len(cells) < named and not dialect.pads
-            if any(map(str.strip, cells if is_short else cells[named:])):
-                way = "; if its last cells are empty, give --pad-rows" if is_short else ""
+            has_more = any(map(str.strip, cells[named:]))
+            fits = dialect.pads or named <= len(cells) <= width + surplus
+            if has_more or (not fits and any(map(str.strip, cells))):
+                way = "; if only empty cells at its end differ, give --pad-rows" * (not has_more)
                 report.skip(line, f"the header has {width} cells, and this row {len(cells)}{way}")
                 continue
             cells += [""] * (width - len(cells))  # noqa: PLW2901 - empty cells at the end
@@ -186,6 +191,23 @@ def _layout(header: _Row, key: str) -> tuple[list[str], set[str], int, int]:
     """Return (all columns, the unnamed columns, the end of the named ones, the key's index)."""
     names = header.columns
     return names, set(names).difference(header.names), len(header.names), header.names.index(key)
+
+
+def _usual_surplus(head: str, header: _Row, quotes: bool | None) -> int:
+    """Return by how many cells all the first rows exceed the header, as by a last delimiter."""
+    counts = (
+        row.cells
+        for row in _first_rows(head, quotes)
+        if row.delimiter == header.delimiter and row.line > header.line
+        if row.cells >= len(header.names) and row.names != header.names
+    )
+    return max(0, min(counts, default=0) - header.cells)
+
+
+def _is_underline(cells: list[str]) -> bool:
+    """Whether a row is the line of dashes that SQL shells and Markdown put below a header."""
+    text = "".join(cells)
+    return "--" in text and not text.strip("-+: ")
 
 
 def _as_header(cells: list[str], header: _Row, key: str) -> _Row | None:
@@ -298,7 +320,7 @@ def _first_rows(head: str, quotes: bool | None) -> list[_Row]:
 
 
 def _rows(
-    text: TextIO, header: _Row, key: str, report: Report, quotes: bool | None
+    text: TextIO, header: _Row, key: str, quotes: bool | None
 ) -> Iterator[tuple[int, list[str]]]:
     """Yield the rows below the header, each with the line on which it begins."""
     reader = csv.reader(
@@ -331,8 +353,7 @@ def _rows(
                     )
             elif last > line and is_in_doubt:
                 problem = f"lines {line} to {last} are one row, because a cell begins with a quote"
-                are_rows = _are_rows(cells, header)
-                if are_rows and may_lack_quotes:
+                if _are_rows(cells, header):
                     raise NeedsOptions(
                         f"{problem}, but each looks like a row. Give --quotes if they are one, or "
                         f"{_IF_ORDINARY}",
@@ -342,10 +363,6 @@ def _rows(
                     raise InvalidArgument(
                         f"{problem}. Give --quotes if that is right, or {_IF_ORDINARY}"
                     )
-                if are_rows:
-                    report.note(f"{problem}; if that is wrong, load again with --no-quotes")
-                    # Cells with line breaks are common in ordinary CSV, so report only the first.
-                    is_in_doubt = False
             yield line, cells
             line = last + 1
     except csv.Error as error:
