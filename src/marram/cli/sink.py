@@ -4,9 +4,8 @@ A batch given to apply() is committed when the call returns. In a directory it i
 server its strings are atomic per shard, and each collection is written by a command of its own.
 These commands are pipelined, so that they share the server's syncs.
 
-apply_new() skips keys that exist. On a server it writes strings with SET NX, so it does not
-overwrite what other clients write meanwhile. A batch with a collection in it is checked first and
-written afterwards.
+apply_new() skips keys that exist. On a server each key's own command checks that, so it does not
+overwrite what other clients write meanwhile.
 
 Not here: where the rows come from (load.py, imports/).
 
@@ -24,6 +23,7 @@ from marram.foundation.coding.batch import PUT, Batch, Change, puts_of
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.knobs import knob
+from marram.foundation.protocol.replies import OK
 from marram.storage.interchange.dump import Row
 from marram.storage.interchange.rdb import payload_of
 from marram.storage.store.clock import store_time
@@ -163,7 +163,11 @@ class StoreSink:
 
     def apply_new(self, rows: list[Row]) -> list[Row]:
         """Write the rows whose keys don't exist as one batch, and return them."""
-        return _apply_missing(self, rows)
+        new = set(self.missing(rows[0][0], [row[1] for row in rows]))
+        rows = [row for row in rows if row[1] in new]
+        if rows:
+            self.apply(rows)
+        return rows
 
 
 class ServerSink:
@@ -196,7 +200,7 @@ class ServerSink:
             last = {row[1]: row for row in rows}.values()
             strings = [row for row in last if row[4] == TYPE_STRING]
             others = [row for row in last if row[4] != TYPE_STRING]
-            db._send_each([row[1] for row in others], lambda index: _restore(others[index]))
+            db._send_each([row[1] for row in others], lambda at: _restore(others[at], b"REPLACE"))
 
         def put(part: list[int]) -> Call[None]:
             writes = Writes()
@@ -213,31 +217,22 @@ class ServerSink:
 
     def apply_new(self, rows: list[Row]) -> list[Row]:
         """See Sink.apply_new(). Not one atomic batch, because each key has its own condition."""
-        if any(row[4] != TYPE_STRING for row in rows):
-            return _apply_missing(self, rows)
 
         def put(index: int) -> Sequence[bytes]:
-            _, key, value, deadline_ms, _ = rows[index]
+            _, key, value, deadline_ms, type_ = rows[index]
+            if type_ != TYPE_STRING:
+                return _restore(rows[index])
             until = (b"PXAT", b"%d" % deadline_ms) if deadline_ms else ()
             return (b"SET", key, value, b"NX", *until)
 
         replies = self._server.keyspace(rows[0][0])._send_each([row[1] for row in rows], put)
-        return [row for row, reply in zip(rows, replies, strict=True) if reply is not None]
+        return [row for row, reply in zip(rows, replies, strict=True) if reply == OK]
 
 
-def _restore(row: Row) -> Sequence[bytes]:
-    """Return the command that writes a collection, replacing the key's value."""
+def _restore(row: Row, *options: bytes) -> Sequence[bytes]:
+    """Return the command that writes a collection."""
     _, key, value, deadline_ms, type_ = row
-    return (b"RESTORE", key, b"%d" % deadline_ms, payload_of(type_, value), b"REPLACE", b"ABSTTL")
-
-
-def _apply_missing(sink: Sink, rows: list[Row]) -> list[Row]:
-    """Look the keys up, then write and return the rows of those that don't exist."""
-    new = set(sink.missing(rows[0][0], [row[1] for row in rows]))
-    rows = [row for row in rows if row[1] in new]
-    if rows:
-        sink.apply(rows)
-    return rows
+    return (b"RESTORE", key, b"%d" % deadline_ms, payload_of(type_, value), b"ABSTTL", *options)
 
 
 def sink_for(db: DB | RemoteDB) -> Sink:

@@ -324,6 +324,7 @@ class Router(Resource):
         command: returns the command for the key at an index.
         kind: the class of the calls to send, such as Urgent.
         This is not atomic: if one command is refused its error is raised, and others may have run.
+        BUSYKEY is returned as a reply, because it only says that RESTORE has kept a key.
         """
         replies: list[Reply] = [None] * len(keys)
         left = list(range(len(keys)))
@@ -351,7 +352,7 @@ class Router(Resource):
             moved = {}
             for index, reply in zip(asked, found, strict=True):
                 replies[index] = reply
-                if isinstance(reply, ErrorReply):
+                if isinstance(reply, ErrorReply) and reply.code != "BUSYKEY":
                     if not isinstance(error := refusal(reply), ReadOnly):
                         raise error
                     moved[index] = error
