@@ -485,6 +485,8 @@ def _write_dump(slices: Iterable[tuple[int, list[Row]]], sink: Sink, report: _Re
                         last_line = number - 1
     except InvalidArgument as error:
         before = f"lines 1 to {last_line} were loaded" if last_line else "nothing was loaded"
+        if last_line and batches.delayed.rows:
+            before += ", except the states of delayed jobs"
         raise InvalidArgument(f"{error}; {before}") from None
     batches.write()
 

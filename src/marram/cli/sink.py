@@ -7,6 +7,8 @@ These commands are pipelined, so that they share the server's syncs.
 apply_new() skips keys that exist. On a server each key's own command checks that, so it does not
 overwrite what other clients write meanwhile.
 
+The states of delayed jobs are written last; see DelayedJobs.
+
 Not here: where the rows come from (load.py, imports/).
 
 Threading: one thread.
@@ -14,7 +16,8 @@ Threading: one thread.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import groupby
 from typing import TYPE_CHECKING, Protocol
 
 from marram.api.codecs.columns import column_of
@@ -22,6 +25,7 @@ from marram.api.handles.loading import survey
 from marram.foundation.coding.batch import PUT, Batch, Change, puts_of
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import TYPE_STRING
+from marram.foundation.coding.queue_keys import QUEUES
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import OK
 from marram.storage.interchange.dump import Row
@@ -39,6 +43,7 @@ if TYPE_CHECKING:
 BATCH_ROWS = knob("cli.sink.batch_rows", 1000)
 # A batch ends early when its keys and values have this size.
 _BATCH_BYTES = knob("cli.sink.batch_bytes", 16 << 20)
+_DELAYED = b"}/delayed/"
 
 
 class Sink(Protocol):
@@ -75,6 +80,35 @@ def in_doubt(in_flight: int) -> str:
     return f", and possibly some of the next {in_flight}" if in_flight else ""
 
 
+class DelayedJobs:
+    """Holds the states of delayed jobs back, so that they are written after all other rows.
+
+    In key order, these states come before the jobs' values. A worker at the destination deletes a
+    state that is due and has no value, so that job would never run.
+    """
+
+    def __init__(self) -> None:
+        self.rows: list[Row] = []
+
+    def hold(self, rows: list[Row]) -> list[Row]:
+        """Keep the states among these rows, and return the other rows."""
+        # HOT: most batches have no such state.
+        if _DELAYED not in b"".join(column_of(rows, 1)):
+            return rows
+        others: list[Row] = []
+        for row in rows:
+            is_state = row[1].startswith(QUEUES) and _DELAYED in row[1]
+            (self.rows if is_state else others).append(row)
+        return others
+
+    def release(self) -> Iterator[list[Row]]:
+        """Yield the held rows, in batches of one keyspace."""
+        held, self.rows = self.rows, []
+        for at in range(0, len(held), BATCH_ROWS):
+            for _, rows in groupby(held[at : at + BATCH_ROWS], lambda row: row[0]):
+                yield list(rows)
+
+
 class Batches:
     """Collects rows and writes them in batches of bounded size.
 
@@ -87,6 +121,7 @@ class Batches:
         self._sink = sink
         self._rows: list[Row] = []
         self._size_bytes = 0
+        self.delayed: DelayedJobs = DelayedJobs()
         self.written: int = 0
         self.in_flight: int = 0
 
@@ -101,11 +136,11 @@ class Batches:
 
     def extend(self, rows: list[Row]) -> bool:
         """Add rows of one keyspace; return whether a batch was written meanwhile."""
-        before = self.written
+        before, rows = self.written, self.delayed.hold(rows)
         while rows:
             is_full = len(self._rows) >= BATCH_ROWS or self._size_bytes >= _BATCH_BYTES
             if is_full or (self._rows and self._rows[0][0] != rows[0][0]):
-                self.write()
+                self._write()
             room = BATCH_ROWS - len(self._rows)
             taken, rows = rows[:room], rows[room:]
             self._rows += taken
@@ -113,7 +148,13 @@ class Batches:
         return self.written > before
 
     def write(self) -> None:
-        """Write the rows collected so far."""
+        """Write the remaining rows. Call this after the last row."""
+        self._write()
+        for rows in self.delayed.release():
+            self._rows = rows
+            self._write()
+
+    def _write(self) -> None:
         if self._rows:
             self.in_flight = len(self._rows)
             self._sink.apply(self._rows)

@@ -16,7 +16,7 @@ import click
 
 from marram.cli.imports.skipped import SkippedKeys, number_of, skipped_text
 from marram.cli.options import print_json
-from marram.cli.sink import Sink, in_doubt
+from marram.cli.sink import DelayedJobs, Sink, in_doubt
 from marram.foundation.options import size_text
 from marram.storage.interchange.dump import Row
 
@@ -52,9 +52,19 @@ class Importer:
         self.sink = sink
         self.tally = tally
         self._replaces = replaces
+        self._delayed = DelayedJobs()
 
     def write(self, rows: list[Row]) -> None:
-        """Write a batch of rows of one keyspace."""
+        """Write a batch of rows of one keyspace. Some rows may wait for finish()."""
+        if rows := self._delayed.hold(rows):
+            self._write(rows)
+
+    def finish(self) -> None:
+        """Write the rows that have to come last."""
+        for rows in self._delayed.release():
+            self._write(rows)
+
+    def _write(self, rows: list[Row]) -> None:
         tally, written = self.tally, rows
         tally.in_flight = len(rows)
         if self._replaces:

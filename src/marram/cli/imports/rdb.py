@@ -101,4 +101,5 @@ def copy_file(
             size += len(key) + len(found[2])
     if rows:
         importer.write(rows)
+    importer.finish()
     return libraries

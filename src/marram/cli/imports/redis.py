@@ -325,6 +325,7 @@ class _Copy:
                     self._on_progress(self._seen, total)
                 if cursor == b"0":
                     break
+        self._importer.finish()
 
     def _page(self, database: int, keyspace: int, keys: list[bytes]) -> None:
         fitting = [key for key in keys if self._importer.takes_key(database, key)]
