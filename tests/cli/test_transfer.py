@@ -17,6 +17,7 @@ from marram.api.client import ack_levels
 from marram.api.client.blocking import _BlockingSource
 from marram.cli import load, sink, transfer
 from marram.cli.app import run
+from marram.cli.imports import rdb as rdb_import
 from marram.commands.spec import SYNTAX, CommandError
 from marram.foundation.coding.collections import ADD, HASH
 from marram.foundation.coding.live import made_by
@@ -25,6 +26,7 @@ from marram.foundation.protocol.replies import OK
 from marram.server.control import changes, info
 from marram.server.node.features.feeds import Feeds
 from marram.storage.interchange.dump import dump_lines, read_rows
+from marram.storage.interchange.rdb import payload_of
 from marram.storage.interchange.rdb_file import pieces_of_file
 from tests.cli.running import Cli, piped
 from tests.server.serving import Running, serving, wire
@@ -322,6 +324,61 @@ def test_the_last_line_of_a_key_counts_whatever_its_type(cli, tmp_path):
     with serving(tmp_path) as running:
         cli.ok("load", "--connect", address_of(running), stdin=dump_lines(rows))
         assert cli("dump", "--connect", address_of(running)).out == dump_lines(rows[2:])
+
+
+def test_existing_keys_are_kept_whenever_they_come(cli, tmp_path, monkeypatch):
+    fields = made_by(HASH, op(ADD, [b"f", b"v"]))
+    rows = [(0, b"a", fields, 0, HASH), (0, b"b", b"", 0, 0), (0, b"c", fields, 0, HASH)]
+    rdb = b"".join(pieces_of_file([], rows))
+    with serving(tmp_path) as running, marram.connect(f"marram://{address_of(running)}") as db:
+
+        def write_first(*row: Any) -> bytes:
+            db.put_many({b"a": b"ours", b"b": b"ours"})
+            return payload_of(*row)
+
+        monkeypatch.setattr(sink, "payload_of", write_first)
+        out = cli.ok("import", "-", "--keep-existing", "--connect", address_of(running), stdin=rdb)
+        assert out.startswith("OK (1 key copied") and "2 kept" in out
+        assert (db[b"a"], db[b"b"], db.hash(b"c")[b"f"]) == (b"ours", b"ours", b"v")
+
+
+@pytest.mark.parametrize("command", ["load", "migrate", "import"])
+def test_a_worker_finds_no_job_without_its_value(cli, tmp_path, monkeypatch, command):
+    with marram.open(tmp_path / "from") as db:
+        for number in range(5):
+            db.queue("q").put(number, delay=number * 1000)
+        rows = [row for some in transfer.all_rows(db, None, None) for row in some]
+    for module in (sink, rdb_import):
+        monkeypatch.setattr(module, "BATCH_ROWS", 2)
+    written: list[bytes] = []
+    monkeypatch.setattr(sink.StoreSink, "apply", lambda _, some: written.extend(r[1] for r in some))
+    data = b"".join(pieces_of_file([], rows)) if command == "import" else dump_lines(rows)
+    source = tmp_path / "from" if command == "migrate" else "-"
+    assert cli.ok(command, source, "--dir", tmp_path / "to", stdin=data).startswith("OK (10 ")
+    assert [b"/job/" in key for key in written] == [True] * 5 + [False] * 5
+
+
+def test_the_keyspace_of_a_url_is_used_or_refused(cli, tmp_path):
+    row, rdb = b'{"key": "k", "value": "v"}\n', b"".join(pieces_of_file([], [(0, b"r", b"", 0, 0)]))
+    cli.ok("put", "m", "v", "--dir", tmp_path / "d")
+    with serving(tmp_path) as running:
+        url = f"marram://{address_of(running)}/5"
+        at = "--connect", url
+        for words, data in (
+            (("load", *at), row),
+            (("load", "--key", "key", "-n", "0", *at), row),
+            (("import", "-", *at), rdb),
+            (("dump", *at), b""),
+            (("dump", "-n", "4", *at), b""),
+            (("migrate", url, "--dir", tmp_path / "d"), b""),
+        ):
+            done = cli(*words, stdin=data)
+            assert done.code == 2 and "the URL names" in done.error, words
+        cli.ok("load", "--key", "key", *at, stdin=row)
+        cli.ok("import", "-", "--db", "0", *at, stdin=rdb)
+        cli.ok("migrate", tmp_path / "d", *at)
+        dump = cli.ok("dump", "--connect", address_of(running))
+        assert dump == cli.ok("dump", "-n", "5", *at) and dump.count('"keyspace": 5') == 3
 
 
 def test_a_damaged_rdb_file_changes_nothing(cli, tmp_path):

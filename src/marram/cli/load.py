@@ -220,9 +220,12 @@ def load(
     if key is not None and (by_name or not key):
         raise click.UsageError("give --key with the name of a field, or --by-name")
     dialect = Dialect(quotes, pad_rows, one_header)
-    plan = _Plan(key, within, unquote(prefix), into or 0, dialect) if key or by_name else None
+    keyspace = location.chosen_keyspace(into) or 0
+    plan = _Plan(key, within, unquote(prefix), keyspace, dialect) if key or by_name else None
     if plan is None and (prefix or within is not None or into is not None):
         raise click.UsageError("--prefix, --in and --keyspace need --key or --by-name")
+    if plan is None:
+        location.check_has_all_keyspaces()
     report = _Report()
     with report.saying_if_interrupted(), ExitStack() as stack:
 

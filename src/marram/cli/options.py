@@ -114,6 +114,28 @@ class Location:
             target = replace(target, password=self.password)
         return connect(target.url)
 
+    def chosen_keyspace(self, given: int | None) -> int | None:
+        """The keyspace that an option or the URL names, if any. Raises click.UsageError."""
+        named = self._keyspace_of_url()
+        if named and given not in (None, named):
+            raise click.UsageError(f"the URL names keyspace {named}, and --keyspace another one")
+        return named or given
+
+    def check_has_all_keyspaces(self, other_way: str = "") -> None:
+        """Raise click.UsageError if the URL names one keyspace."""
+        if named := self._keyspace_of_url():
+            raise click.UsageError(
+                f"the URL names keyspace {named}, but this command would work on all keyspaces: "
+                f"remove /{named} from the URL{other_way}"
+            )
+
+    def _keyspace_of_url(self) -> int:
+        if self.address is None:
+            return 0
+        from marram.api.client.schemes import is_foreign
+
+        return 0 if is_foreign(self.address) else replace(self, keyspace=0).target().keyspace
+
     def target(self) -> Target:
         """The server's parsed address. Raises click.BadParameter."""
         from marram.api.client.url import parse_address

@@ -84,7 +84,9 @@ def dump(location: Location, only: int | None, prefix: str, file: str) -> None:
     "value_base64" where the bytes are not UTF-8. Users and functions are left out; a backup has
     them. A FILE that ends with .gz is gzipped. Only its owner can read it.
     """
-    name = file.lower()
+    if only is None:
+        location.check_has_all_keyspaces(", or give --keyspace too")
+    name, only = file.lower(), location.chosen_keyspace(only)
     with ExitStack() as stack:
         lines = stack.enter_context(closing(_lines(location, only, unquote(prefix))))
         if file == "-":

@@ -144,7 +144,10 @@ def migrate(
         raise click.UsageError("--tags is for diskcache, and needs a prefix such as 'tags/'")
     values = None if codec is None else value_codec(codec)
     index = None if tags is None else unquote(tags)
-    plan = _Plan(location.keyspace, unquote(prefix), values, allow_pickle, index)
+    if own is not None:
+        own.check_has_all_keyspaces()
+    keyspace = location.chosen_keyspace(location.keyspace or None) or 0
+    plan = _Plan(keyspace, unquote(prefix), values, allow_pickle, index)
     tally = _Tally()
     with ExitStack() as stack:
         if own is None:

@@ -154,6 +154,9 @@ def import_(
         raise click.UsageError(f"{url} is a folder: give an RDB file in it, or {FROM_A_LOG}")
     is_file = "://" not in url and (url == "-" or os.path.isfile(url))
     where = RedisUrl() if is_file else _source_url(url, ask_redis_password)
+    if where.database is None and database in (None, _ALL):
+        location.check_has_all_keyspaces(", or choose one database with --db")
+    chosen = location.chosen_keyspace(chosen)
     number = _database(where, database, chosen)
     if location.directory is None and engine is not None:
         raise click.UsageError(ENGINE_IS_THE_SERVERS)
