@@ -266,7 +266,10 @@ class RedisSource:
                 raise self._odd(b"EXEC", answer)
             type_ = READS[name][0]
             left_ms, reply = answer
-            if not isinstance(reply, ErrorReply):
+            # XINFO replies to a missing key with the same code as to an unknown option.
+            if left_ms == -2:
+                found.append((left_ms, type_, b""))
+            elif not isinstance(reply, ErrorReply):
                 value = value_of(type_, reply)
                 found.append(None if value is None else (left_ms, type_, value))
             elif reply.code == "WRONGTYPE":

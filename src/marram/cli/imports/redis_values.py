@@ -36,8 +36,8 @@ READS: Final[dict[str, tuple[int, str]]] = {
 }
 """By TYPE's reply: marram's type, and the command that reads the whole value; % is the key."""
 
-OLD_READS: Final = {"hash": "HGETALL %", "stream": "XRANGE % - +"}
-"""Fallbacks for an older Redis: hashes without field deadlines, streams without consumer groups."""
+OLD_READS: Final = {"hash": "HGETALL %", "stream": "DUMP %"}
+"""Fallbacks for an older Redis, which has no field deadlines, or no XINFO STREAM FULL."""
 
 _ID: Final = re.compile(rb"([0-9]{1,20})-([0-9]{1,20})")
 
@@ -71,14 +71,11 @@ def value_of(type_: int, reply: Any) -> bytes | None:
 
 
 def _stream(reply: Any) -> Iterator[bytes]:
-    """The ops that make a stream, from XINFO's reply or from XRANGE's."""
-    is_whole = bool(reply) and isinstance(reply[0], bytes)
-    about = _by_name(reply) if is_whole else {b"entries": reply}
+    """The ops that make a stream, from XINFO's reply."""
+    about = _by_name(reply)
     entries = about[b"entries"]
     for id_, fields in entries:
         yield op(ADD, [_id(id_), *fields])
-    if not is_whole:
-        return
     added = about.get(b"entries-added", len(entries))  # this field is new in Redis 7
     deleted = _id(about.get(b"max-deleted-entry-id", b"0-0"))
     yield op(SET_LAST, [_id(about[b"last-generated-id"]), number(added), deleted])
