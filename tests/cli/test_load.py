@@ -154,7 +154,9 @@ def test_a_delimiter_within_a_cell_shifts_no_row_whose_last_cell_is_empty(cli, r
     assert load("--pad-rows").text == "OK (2 records)\n"
 
 
-@pytest.mark.parametrize("top", ["id,a\n--,-\n1,x", "|id|a|\n|:--| --- |\n|1|x|", "id|a\n--+-\n1|x"])
+@pytest.mark.parametrize(
+    "top", ["id,a\n--,-\n1,x", "|id|a|\n|:--| --- |\n|1|x|", "id|a\n--+-\n1|x"]
+)
 def test_a_line_of_dashes_below_the_header_is_no_record(cli, top):
     cli.ok("load", "--key", "id", stdin=top.encode())
     assert stored() == {"1": {"id": "1", "a": "x"}}

@@ -16,7 +16,7 @@ import redis
 import marram
 from marram.cli.imports import redis as redis_import
 from marram.cli.imports.redis_source import RedisSource
-from marram.cli.imports.redis_values import value_of
+from marram.cli.imports.redis_values import READS, value_of
 from marram.cli.sink import ServerSink, StoreSink
 from marram.foundation.coding.entry import Entry
 from marram.foundation.coding.live import decoded
@@ -404,6 +404,19 @@ def test_keys_that_change_under_the_copy_are_counted_for_what_they_became(
         assert db.ttl(b"changes") is not None
 
 
+@pytest.mark.redis
+@pytest.mark.parametrize("mishap", ["a stream is deleted", "XINFO lacks FULL"])
+def test_streams_keep_their_groups(cli, source, tmp_path, monkeypatch, mishap):
+    for name in ("a", "b"):
+        source.client.xgroup_create(name, "group", mkstream=True)
+    if mishap == "XINFO lacks FULL":
+        monkeypatch.setitem(READS, "stream", (STREAM, "XINFO STREAM % UNKNOWN"))
+    else:
+        before(monkeypatch, RedisSource, "read_collections", lambda _: source.client.delete("a"))
+    cli.ok("import", source.url, "--dir", tmp_path / "d")
+    assert "group" in cli.ok("shell", "--dir", tmp_path / "d", "-c", "XINFO GROUPS b")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("as_json", [(), ("--json",)])
 def test_a_source_that_breaks_off_leaves_the_copied_keys(cli, tmp_path, monkeypatch, as_json):
@@ -609,18 +622,34 @@ def test_tls_verifies_the_server_unless_that_is_turned_off(cli, source, tmp_path
 
 @pytest.mark.slow
 @pytest.mark.redis
-def test_a_cluster_node_gives_its_keys_and_says_that_others_have_more(cli, tmp_path):
+def test_a_cluster_gives_its_keys_once_it_serves_all_slots(cli, tmp_path):
     with redis_process(tmp_path, "--cluster-enabled", "yes") as node:
-        node.client.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+        node.client.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16382)
+        assert "16383 of 16384 slots" in cli("import", node.url, "--dir", tmp_path / "d").error
+        node.client.execute_command("CLUSTER", "ADDSLOTS", 16383)
         until(lambda: b"cluster_state:ok" in node.client.execute_command("CLUSTER", "INFO"))
         for number in range(100):
             node.client.set(f"key {number}", number)
         out = cli.ok("import", node.url, "--dir", tmp_path / "d")
         assert out.splitlines()[0].startswith("OK (100 keys copied")
-        assert "one node of a cluster" in out.splitlines()[1]
         assert len(contents(tmp_path / "d")) == 100
         report = json.loads(cli.ok("import", node.url, "--dir", tmp_path / "d", "--json"))
         assert report["cluster"] is True
+
+
+@pytest.mark.parametrize(
+    ("fields", "said"),
+    [
+        (b"redis_mode:sentinel", "is a Sentinel"),
+        (b"server_mode:sentinel", "is a Sentinel"),
+        (b"server_mode:cluster", "refused CLUSTER"),
+        (b"role:slave\r\nmaster_link_status:down", "not connected to its primary"),
+    ],
+)
+def test_a_server_that_may_lack_keys_is_refused(cli, tmp_path, fields, said):
+    with answering(NAMED, b"$%d\r\n%b\r\n" % (len(fields), fields), b"-NOPERM no\r\n") as url:
+        done = cli("import", url, "--dir", tmp_path / "d")
+    assert (done.code, said in done.error, (tmp_path / "d").exists()) == (1, True, False)
 
 
 @contextlib.contextmanager

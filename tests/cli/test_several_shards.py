@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -11,8 +12,11 @@ import pytest
 import marram
 from marram.api.embedded.db import open_to_inspect
 from marram.cli.cluster import each_shard
+from marram.cli.imports.redis_source import RedisSource
 from marram.cli.transfer import all_rows
 from tests.cli.running import Cli
+from tests.cli.test_lost_shards import id_of
+from tests.polling import until
 from tests.server.serving import serving
 from tests.server.two_shards import name_on, two_shards
 
@@ -77,10 +81,36 @@ def test_a_dump_has_no_later_changes_of_the_shard_that_ends_first(tmp_path: Path
         assert sorted(row[1] for rows in (first, *slices) for row in rows) == sorted(data)
 
 
-def test_an_import_from_one_shard_says_that_it_is_a_part(cli: Cli, tmp_path: Path) -> None:
-    with two_shards(tmp_path) as (first, _):
-        url = "redis://{}:{}".format(*first.address())
-        assert "one node of a cluster" in cli.ok("import", url, "--dir", tmp_path / "copy")
+def test_an_import_has_all_shards_or_fails(
+    cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with two_shards(tmp_path) as (first, second):
+        at, data = "{}:{}".format(*first.address()), {b"%d" % n: b"" for n in range(50)}
+        with marram.connect(f"marram://{at}") as db:
+            db.put_many(data)
+        command = partial(cli, "import", "--dir", tmp_path / "copy")
+        assert command(f"redis://{at}").text.startswith("OK (50 keys copied")
+        with marram.open(tmp_path / "copy") as db:
+            assert dict(db) == data
+
+        upstream = first.server.addresses["frame"]
+        with serving(tmp_path / "replica", replica_of=upstream, frame_port=0) as replica:
+            until(lambda: replica.call(lambda it: it.why_not_ready() is None), "the copy")
+            done = command("redis://{}:{}".format(*replica.address()))
+            assert done.code == 1 and "only one of several shards" in done.error
+
+        # Move slots to the shard that has been copied, before the other one is.
+        info = RedisSource.info
+
+        def move_first(source: RedisSource) -> dict[str, str] | None:
+            if source.address == "{}:{}".format(*second.address()):
+                weight = f"{id_of(first)}=3"
+                cli("cluster", "rebalance", "--connect", at, "--weight", weight, "--yes")
+            return info(source)
+
+        monkeypatch.setattr(RedisSource, "info", move_first)
+        done = command(f"redis://{at}")
+        assert done.code == 1 and "slots have moved" in done.err.decode()
 
 
 def test_stats_verify_and_doctor_visit_each_shard(cli: Cli, tmp_path: Path) -> None:

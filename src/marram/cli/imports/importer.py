@@ -120,8 +120,6 @@ def report(
                 f"Libraries of functions ({outcome['libraries']}) were skipped: copy them with "
                 "FUNCTION DUMP on the Redis and FUNCTION RESTORE here."
             )
-        if outcome["cluster"]:
-            click.echo("This was one node of a cluster; import from each of its primaries.")
     if ok:
         return
     if not (skipped or tally.unfit):

@@ -1,6 +1,7 @@
 """The command import, and the copy from a running Redis.
 
-The copy walks each database with SCAN, reads the keys of each page, and writes them.
+The copy walks each database with SCAN, reads the keys of each page, and writes them. In a cluster
+it visits one primary after the other.
 
 * A key's value and deadline are read atomically. Redis offers no snapshot, so different keys may be
   from different points in time. SCAN's guarantee applies: a key that exists throughout is copied,
@@ -19,10 +20,10 @@ Threading: the main thread.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 from typing import Any, BinaryIO, cast
 
 import click
@@ -31,7 +32,13 @@ from marram.api.client.tls import Tls
 from marram.cli import progress
 from marram.cli.imports.importer import CHANGED, Importer, Tally, fail, report, so_far
 from marram.cli.imports.rdb import Selection, checked_items, copy_file
-from marram.cli.imports.redis_source import MAX_VALUE_BYTES, RedisSource, RedisUrl, parse_redis_url
+from marram.cli.imports.redis_source import (
+    MAX_VALUE_BYTES,
+    Owner,
+    RedisSource,
+    RedisUrl,
+    parse_redis_url,
+)
 from marram.cli.imports.redis_values import READS
 from marram.cli.imports.skipped import SkippedKeys
 from marram.cli.options import (
@@ -162,44 +169,35 @@ def import_(
         raise click.UsageError(ENGINE_IS_THE_SERVERS)
     if any(tls.values()) and not where.tls:
         raise click.UsageError("--cacert, --cert, --key and --insecure need rediss://")
-    tally = Tally()
+    tally, glob = Tally(), None if pattern is None else os.fsencode(pattern)
     outcome: dict[str, Any] = {"cluster": False}
     is_part = number is not None or pattern is not None
     finish = partial(report, tally, outcome, skips=skip_other_types, is_part=is_part)
     try:
         with ExitStack() as stack:
+            sink = cache(partial(_sink, stack, location, create=not no_create, engine=engine))
             if is_file:
                 stream = stack.enter_context(click.open_file(url, "rb"))
                 with progress.show("check", size=True) as on_progress:
                     items = checked_items(cast(BinaryIO, stream), stack, on_progress)
-                sink = _sink(stack, location, create=not no_create, engine=engine)
+                importer = Importer(sink(), tally, replaces=replaces)
                 on_progress = stack.enter_context(progress.show("import"))
-                selection = Selection(
-                    number, chosen, None if pattern is None else os.fsencode(pattern)
-                )
-                importer = Importer(sink, tally, replaces=replaces)
+                selection = Selection(number, chosen, glob)
                 outcome["libraries"] = copy_file(items, importer, selection, on_progress)
                 finish(as_json=as_json)
                 return
-            source = stack.enter_context(RedisSource(where, Tls(**tls)))
-            info = source.info()
-            outcome["cluster"] = (info or {}).get("redis_mode") == "cluster"
-            databases = _databases(source, info, number, chosen)
-            total = 0 if pattern is not None else sum(size for _, _, size in databases)
-            plan = _Plan(
-                [(from_, to) for from_, to, _ in databases],
-                None if pattern is None else os.fsencode(pattern),
-                batch,
-                replaces,
-                total,
-            )
-            if info is None or "marram_version" in info:
-                source.check_lists_all(plan.pattern)
-            sink = _sink(stack, location, create=not no_create, engine=engine)
-            on_progress = stack.enter_context(progress.show("import"))
-            _Copy(source, Importer(sink, tally, replaces=replaces), plan, on_progress).run()
-            if libraries := source.count_libraries(info):
-                outcome["libraries"] = libraries
+            for source, info in stack.enter_context(closing(_sources(where, Tls(**tls), outcome))):
+                _check_has_data(source, info)
+                databases = _databases(source, info, number, chosen)
+                total = 0 if pattern is not None else sum(size for _, _, size in databases)
+                plan = _Plan([each[:2] for each in databases], glob, batch, replaces, total)
+                if info is None or "marram_version" in info:
+                    source.check_lists_all(plan.pattern)
+                importer = Importer(sink(), tally, replaces=replaces)
+                with progress.show("import") as on_progress:
+                    _Copy(source, importer, plan, on_progress).run()
+                if libraries := source.count_libraries(info):
+                    outcome["libraries"] = libraries
     except (Error, OSError) as error:
         fail(error, tally, outcome, as_json)
     except KeyboardInterrupt:
@@ -293,6 +291,57 @@ def _sink(stack: ExitStack, location: Location, *, create: bool, engine: str | N
     db = location.open(create=create, engine=engine)
     stack.callback(db.close)
     return sink_for(db)
+
+
+# -- which servers have the keys -------------------------------------------------------------------
+
+
+def _sources(
+    url: RedisUrl, tls: Tls, outcome: dict[str, Any]
+) -> Generator[tuple[RedisSource, dict[str, str] | None], None, None]:
+    """Yield the URL's server with its INFO, or else each primary of its cluster.
+
+    Raises ServerError if the slots' owners change, because keys may have escaped the copy then.
+    """
+    with RedisSource(url, tls) as source:
+        info = source.info()
+        is_cluster = _mode(info) == "cluster"
+        owners = source.owners(is_cluster=is_cluster) if is_cluster or info is None else {}
+        outcome["cluster"] = bool(owners)
+        # Read the first node by this connection: the URL may lead to another node each time, or
+        # be the only way to reach this one.
+        own_id = source.node_id() if owners else b""
+        if not owners or own_id in owners:
+            yield source, info
+        if owners:
+            _check_unmoved(source, owners)
+    for id_, owner in owners.items():
+        if id_ != own_id:
+            with RedisSource(owner.url, tls) as source:
+                yield source, source.info()
+                _check_unmoved(source, owners)
+
+
+def _check_unmoved(source: RedisSource, before: dict[bytes, Owner]) -> None:
+    now = source.owners(is_cluster=True)
+    if any(id_ not in now or now[id_].slots != owner.slots for id_, owner in before.items()):
+        raise ServerError("slots have moved to another primary during the import")
+
+
+def _mode(info: dict[str, str] | None) -> str | None:
+    """Return "standalone", "cluster" or "sentinel". Valkey calls the field server_mode."""
+    return None if info is None else info.get("redis_mode", info.get("server_mode"))
+
+
+def _check_has_data(source: RedisSource, info: dict[str, str] | None) -> None:
+    """Raise ServerError for a server that would answer with no keys, or with outdated ones."""
+    if _mode(info) == "sentinel":
+        raise ServerError(f"{source.address} is a Sentinel: give the URL of the primary")
+    if info is not None and info.get("master_link_status") == "down":
+        raise ServerError(
+            f"{source.address} is a replica that is not connected to its primary, so it may lack "
+            "keys: import from the primary, or promote the replica if the primary is lost"
+        )
 
 
 # -- copying ---------------------------------------------------------------------------------------

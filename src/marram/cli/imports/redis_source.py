@@ -19,7 +19,7 @@ import re
 import socket
 import ssl
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple, Self
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -29,11 +29,12 @@ from marram.cli.render import line_text
 from marram.commands.glob import Glob
 from marram.errors import ConnectionLost, InvalidArgument, ProtocolError, ServerError
 from marram.foundation.coding.prefix import after_prefix
+from marram.foundation.coding.slots import SLOTS
 from marram.foundation.env.current import system
 from marram.foundation.env.host_port import join_address
 from marram.foundation.env.polling import READABLE, WRITABLE, new_poll
 from marram.foundation.knobs import knob
-from marram.foundation.protocol.replies import ErrorReply, Reply, Simple
+from marram.foundation.protocol.replies import ErrorReply, Reply, Simple, wire_to_text
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
 
 DEFAULT_PORT = 6379
@@ -125,12 +126,20 @@ class Read(NamedTuple):
     value: bytes
 
 
+class Owner(NamedTuple):
+    """A primary of a cluster. slots: its ranges, each as (first, last)."""
+
+    url: RedisUrl
+    slots: list[tuple[int, int]]
+
+
 class RedisSource:
     """A connection. Every method raises ConnectionLost, ProtocolError and ServerError."""
 
     def __init__(self, url: RedisUrl, tls: Tls) -> None:
         """Connect, and log in if the URL has a password. Raises InvalidArgument for a bad `tls`."""
         self.address: str = url.address
+        self._url = url
         self._hint = "" if url.tls else "; if it needs TLS, write rediss://"
         self._heard = False
         self._reads: dict[str, str] = {}  # the command that reads each type; filled on first use
@@ -170,6 +179,37 @@ class RedisSource:
         text = self._bytes(reply, b"INFO").decode("utf-8", "replace")
         pairs = (line.partition(":") for line in text.splitlines())
         return {name: value for name, colon, value in pairs if colon}
+
+    def owners(self, *, is_cluster: bool) -> dict[bytes, Owner]:
+        """Return the primaries that have slots, by their ids. Raises ServerError if any is missing.
+
+        is_cluster: False if that is not known. The result is then empty if CLUSTER is refused.
+        """
+        (reply,) = self._exchange([(b"CLUSTER", b"SLOTS")])
+        if isinstance(reply, ErrorReply) and not is_cluster:
+            return {}
+        owners: dict[bytes, Owner] = {}
+        count = 0
+        for each in reply if isinstance(reply, list) else [reply]:
+            match each:
+                case [int(first), int(last), [host, int(port), bytes(id_), *_], *_]:
+                    # A node that does not know its own address sends none.
+                    name = line_text(wire_to_text(host)) if isinstance(host, bytes) else ""
+                    url = replace(self._url, host=name or self._url.host, port=port, path="")
+                    owners.setdefault(id_, Owner(url, [])).slots.append((first, last))
+                    count += last - first + 1
+                case _:
+                    raise self._odd(b"CLUSTER", each)
+        if count != SLOTS:
+            raise ServerError(
+                f"the cluster of {self.address} serves only {count} of {SLOTS} slots: repair it "
+                "first, or import an RDB file of each primary"
+            )
+        return owners
+
+    def node_id(self) -> bytes:
+        """CLUSTER MYID."""
+        return self._bytes(self._ask(b"CLUSTER", b"MYID"), b"CLUSTER")
 
     def count_libraries(self, info: dict[str, str] | None) -> int:
         """Return the number of function libraries; 0 if the server has none, or does not tell."""
@@ -303,7 +343,9 @@ class RedisSource:
                 f"{self.address} needs a password: write it into the URL, "
                 "set REDISCLI_AUTH, or use --ask-redis-password"
             )
-        return ServerError(f"{self.address} refused {name}: {line_text(reply.text)}")
+        # A full Redis refuses even the reads within MULTI.
+        way = "; import an RDB file of it instead" if reply.code == "OOM" else ""
+        return ServerError(f"{self.address} refused {name}: {line_text(reply.text)}{way}")
 
     # -- bytes -------------------------------------------------------------------------------------
 

@@ -87,14 +87,15 @@ def refusal_at_part(
 ) -> str:
     """The error for a command that needs other slots than `part`; "" if it may run here.
 
-    Redis clients may scan the partial data, as they can at a cluster node. marram's own client is
-    refused, because it would mistake the result for all keys.
+    Redis clients may scan the partial data, as they can at a cluster node. marram's own clients are
+    refused, because they would mistake the result for all keys.
     """
     slots, writes = slots_of_command(session, entry, args)
     # A replica has another error for writes.
     if slots is None or (writes and is_replica):
         return ""
-    is_here = all(slot in part for slot in slots) if slots else session.lib_name != OWN_CLIENT
+    is_own = session.lib_name.startswith(OWN_CLIENT)
+    is_here = all(slot in part for slot in slots) if slots else not is_own
     if is_here:
         return ""
     lack = f"has only one of several shards, with {len(part)} of {SLOTS} slots"
