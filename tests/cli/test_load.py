@@ -509,8 +509,8 @@ def test_records_without_a_key_of_their_own_are_reported_and_the_others_loaded(c
         "line 2004: the key '1' is on line 2 already",
         "line 2005: the column 'id' is empty",
         "line 2006: the header has 2 cells, and this row 3",
-        "line 2007: the header has 2 cells, and this row 1; if its last cells are empty, give "
-        "--pad-rows",
+        "line 2007: the header has 2 cells, and this row 1; if only empty cells at its end "
+        "differ, give --pad-rows",
         "Error: 4 records skipped, and 2001 loaded",
     ]
     assert (done.code, stored()["1"]["a"]) == (1, "a\nb")
