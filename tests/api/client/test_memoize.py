@@ -59,6 +59,22 @@ def test_each_order_of_a_dict_has_its_result_and_forget_deletes_them_all(db):
     assert sorted(db.keys()) == sorted([columns.key(a=1, b=2), columns.key(b=2, a=1)])
 
 
+def test_forget_deletes_the_results_of_other_code_and_of_the_last_release(db):
+    """Processes differ in their code during a deployment, and always in a global such as a role."""
+
+    def price(track_code=True, code="ROLE", role="web"):
+        function = eval(f"lambda article, count=1: {code}", {"ROLE": role})  # noqa: S307
+        return memoized(db, function, track_code=track_code)
+
+    prices = [price(), price(role="worker"), price(code="ROLE * 2"), price(track_code=False)]
+    for forgetting in prices:
+        for each in prices:
+            each("tea"), each("jam")
+        assert db.count() == 2 * len(prices)
+        assert [forgetting.forget("tea") for _ in range(2)] == [True, False]
+        assert sorted(db.keys()) == sorted(each.key("jam") for each in prices)
+
+
 def test_forget_all_deletes_all_versions_and_closures_of_one_function(db, monkeypatch):
     monkeypatch.setattr("marram.api.memo.results._PAGE_KEYS", 4)
 
@@ -137,7 +153,7 @@ def test_a_caller_that_waits_for_long_logs_that_once(db, monkeypatch, caplog):
     function = memoized(db, abs)
     db.put(function.key(-1) + b"/claim", b"another process", ttl=1000)
     assert (function(-1), logged) == (1, [0, 1, 1])
-    assert re.search(r"waited 2 s .* marram-memo/f/0\+.* for (9\d\d|100\d) s more if", caplog.text)
+    assert re.search(r"waited 2 s .* marram-memo/f/0/.* for (9\d\d|100\d) s more if", caplog.text)
 
 
 # -- a plain decorator around `async def` ----------------------------------------------------------

@@ -1074,7 +1074,7 @@ def test_a_decorator_changes_only_the_keys_that_it_can_make_ambiguous(db):
     assert are_kept(db.memoize()) == [True, True, True]
     assert are_kept(run_by(threading.Lock())) == [True, True, False]
     assert are_kept(removing) == [False, False, False]  # the default may replace what is given
-    assert db.memoize(name="removing")(removing(search)).key("c").endswith(b"}")
+    assert b"/o" not in db.memoize(name="removing")(removing(search)).key("c")
 
 
 def test_an_ignored_argument_that_a_decorator_may_add_is_refused(db):

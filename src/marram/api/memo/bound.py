@@ -167,7 +167,7 @@ class Bound(NamedTuple):
 class Memo(NamedTuple):
     """The attribute `_memo` of a memoized function, which identifies it in another's closure.
 
-    prefix: the prefix of the function's keys, which has its name and version.
+    prefix: the function's name, version and own code, in the form of a key's prefix.
     key: its key= function, which may identify the ignored values instead.
     ignore: all paths in its ignore=.
     ignored: those of them that name no parameter.

@@ -72,17 +72,23 @@ class Reading:
     """The hash of the start of a JSON array. A call copies it, and adds its arguments.
 
     before_arguments: the same with a comma, if an item precedes the arguments.
+    closing: the part of a key after the digest: a brace, and with track_code /cCODE (keys.py).
     """
 
     begun: blake2b
     before_arguments: blake2b
+    closing: bytes
     checks: Checks
 
 
 class _BoundValues(NamedTuple):
-    """The bound values as items of a JSON array, and the code among them."""
+    """The bound values as items of a JSON array, and the code among them.
+
+    tracked: the items that count only with track_code.
+    """
 
     items: list[bytes]
+    tracked: list[bytes]
     code: list[object]
     checks: Checks
 
@@ -172,21 +178,22 @@ class Identity:
         bound = self._bound
         if bound is None or bound.checks.have_failed():
             bound = self._bound = self._read_bound(is_first=False)
-        items, code, checks = bound
+        items, tracked, code, checks = bound
+        closing = b"}"
         if self._terms.code_hash:
             roots = [*code, *self._terms.code_of_format, *roots]
             reach = reach_of(
                 self._name, self.memo, roots, lambda: Checks(self._state, bound.checks)
             )
-            items = [*items, json_of(["", "", reach.digest]), *self.other_stores(reach.places)]
-            rest = digest_of(b",".join([self.memo.prefix, *items]))
+            tracked = [*tracked, json_of(reach.digest), *self.other_stores(reach.places)]
+            rest = digest_of(b",".join([self.memo.prefix, *items, *tracked]))
             marks = marks_of(self._name, rest, reach.formless)
-            items += [json_of(["", "", "", marks])] if marks else []
+            closing += b"/c" + digest_of(json_of([rest, marks])).encode()
             checks = reach.checks
         begun = blake2b(b"[" + b",".join(items), digest_size=16)
         before_arguments = begun.copy()
         before_arguments.update(b"," if items else b"")
-        return Reading(begun, before_arguments, checks)
+        return Reading(begun, before_arguments, closing, checks)
 
     def _read_bound(self, *, is_first: bool) -> _BoundValues:
         terms, memo, checks = self._terms, self.memo, Checks(self._state)
@@ -195,6 +202,7 @@ class Identity:
         bound = bound_into(layers, defaults)
         bound = bound if terms.key is None else _beside_key(bound, terms.key)
         bound = [each for each in bound if each.holder not in memo.ignored]
+        untracked = len(bound) if terms.key is None else None
         # With key=, a call's arguments are not hashed, so hash the defaults here. A partial's
         # keywords count as defaults.
         if terms.key is not None or terms.code_hash:
@@ -203,14 +211,15 @@ class Identity:
             counted = (name for name in defaults if name not in terms.ignore)
             bound += [bound_default(name, defaults[name], keyless) for name in counted]
         forms = BoundForms(memo.ignored, layers, checks)
-        items: list[Form] = [each for each in forms.of_own(bound) if each[-1] != NOTHING]
+        own = forms.of_own(bound)
+        items: list[Form] = [each for each in own[:untracked] if each[-1] != NOTHING]
         state = forms.spare_state(checks)
         # By now the function may have put a client into its state, which must not be refused.
         forms.check(self._name, terms.ignore if is_first else terms.ignore | state)
         if forms.orders:
             items.append(["", forms.orders])
-        encoded = [*map(json_of, items), *self.other_stores(forms.places)]
-        return _BoundValues(encoded, [*forms.code.values()], checks)
+        tracked = [json_of([*own]), *self.other_stores(forms.places)]
+        return _BoundValues([*map(json_of, items)], tracked, [*forms.code.values()], checks)
 
 
 def _defaults(parameters: Mapping[str, Parameter]) -> dict[str, object]:

@@ -1,13 +1,13 @@
 """The keys of a memoized function's results.
 
-    marram-memo/NAME/VERSION/{DIGEST}           a result
-    marram-memo/NAME/VERSION/{DIGEST}/oORDER    a result that also depends on an order
+    marram-memo/NAME/VERSION/{DIGEST}/cCODE           a result
+    marram-memo/NAME/VERSION/{DIGEST}/cCODE/oORDER    a result that also depends on an order
 
-With allow_pickle=True, +pickle follows VERSION. Unless track_code=False, so do a + and the hash of
-the function's own code (code.py).
-DIGEST is the hash of the function's identity and the arguments' forms, in which dicts are sorted.
-ORDER is the hash of their real orders, which a function can see. The braces are a hash tag: they
-keep the results for all orders, and their claims (claims.py), on one shard.
+With allow_pickle=True, +pickle follows VERSION. With track_code=False, /cCODE is left out.
+DIGEST is the hash of the bound values and the arguments' forms, in which dicts are sorted. ORDER is
+the hash of their real orders, which a function can see. CODE is the hash of the function's code and
+of all that it uses. Processes may differ in CODE, so forget() deletes all keys with its DIGEST.
+The braces are a hash tag: they keep those keys, and their claims (claims.py), on one shard.
 
 * f(1), f(x=1) and f(1, y=<its default>) have the same key; 1, 1.0, True and "1" have four keys.
 * Behind a decorator that adds or changes arguments, the signature does not say which parameter gets
@@ -60,7 +60,6 @@ class Keys:
 
     name: the function's name in the keys.
     all_prefix: the prefix of the keys of all its versions and closures.
-    prefix: the prefix of the keys of this version.
     """
 
     def __init__(self, function: Callable[..., Any], terms: Terms) -> None:
@@ -86,10 +85,10 @@ class Keys:
         self._of_json = {each: b"[%b,%%b]" % json_of(each) for each in names}
         self.all_prefix = f"{MEMO}{quote(name, safe='.<>')}/".encode()
         suffix = "+pickle" if terms.allow_pickle else ""
-        suffix += f"+{terms.code_hash}" if terms.code_hash else ""
-        self.prefix = self.all_prefix + f"{quote(str(terms.version), safe='')}{suffix}/".encode()
-        self._opening = self.prefix + b"{"
-        self._identity = Identity(name, function, self.prefix, terms)
+        versioned = self.all_prefix + f"{quote(str(terms.version), safe='')}{suffix}".encode()
+        self._opening = versioned + b"/{"
+        code = f"+{terms.code_hash}" if terms.code_hash else ""
+        self._identity = Identity(name, function, versioned + f"{code}/".encode(), terms)
         self.memo = self._identity.memo
         # key= hides a method's object, whose class may override the methods that this one calls.
         is_method = self._names[:1] in (("self",), ("cls",))
@@ -142,14 +141,10 @@ class Keys:
             reading = self._identity.reading(code, kind)
         digest = (reading.before_arguments if parts else reading.begun).copy()
         digest.update(b",".join(parts) + b"]")
-        key = self._opening + hexlify(digest.digest()) + b"}"
+        key = self._opening + hexlify(digest.digest()) + reading.closing
         if forms is not None or self._handling:
             key += self._order([] if forms is None else forms.orders, args, kwargs)
         return key, reading.checks
-
-    def in_any_order(self, key: bytes) -> bytes | None:
-        """Return the prefix of a call's keys for all values of ORDER; None if it has only one."""
-        return None if key.endswith(b"}") and not self._handling else key[: key.rindex(b"}") + 1]
 
     def check_has_self(self, args: Any, kwargs: Any) -> None:
         """Refuse shop.price.forget("tea"): Python does not pass the object to an attribute.

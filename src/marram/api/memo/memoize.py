@@ -49,7 +49,7 @@ class Memoized(Protocol[P, R_co]):
         ...
 
     def forget(self, *args: P.args, **kwargs: P.kwargs) -> bool:
-        """Delete the cached result for these arguments; return whether there was one."""
+        """Delete the results of all code for these arguments; return whether there was one."""
         ...
 
     def forget_all(self) -> int:
@@ -76,7 +76,7 @@ class AsyncMemoized(Protocol[P, R_co]):
         ...
 
     def forget(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, bool]:
-        """Delete the cached result for these arguments; return whether there was one."""
+        """Delete the results of all code for these arguments; return whether there was one."""
         ...
 
     def forget_all(self) -> Coroutine[Any, Any, int]:
@@ -224,5 +224,4 @@ def _for_either(
 async def _forget(results: Results, keys: Keys, args: Any, kwargs: Any) -> bool:
     keys.check_has_self(args, kwargs)
     key = keys.key(*args, **kwargs)
-    prefix = keys.in_any_order(key)
-    return await results.forget(key) if prefix is None else await results.forget_below(prefix) > 0
+    return await results.forget_below(key[: key.rindex(b"}") + 1]) > 0
