@@ -128,6 +128,14 @@ class _Commits(NamedTuple):
     durable_at: int
 
 
+class Lineage(NamedTuple):
+    """What identifies a primary. A promoted standby has its cluster, and a higher timeline."""
+
+    cluster: int
+    timeline: str  # eight hex digits
+    started: str
+
+
 class Session(psycopg.Connection[Any]):
     """psycopg's connection."""
 
@@ -166,6 +174,8 @@ class Connection:
         self.has_session: bool = False
         """Whether the server's session is this connection's alone: no pooler is in between."""
         self.version: str = ""
+        self.state: str = ""
+        """The server's state at the login, as sql.SERVER names it."""
         self.is_distributed: bool = True
         """Whether this is CockroachDB or YugabyteDB: without LISTEN and advisory locks."""
         try:
@@ -236,6 +246,18 @@ class Connection:
             return [each.extra for each in iter(self._libpq.notifies, None)]
         except psycopg.OperationalError as error:
             raise ConnectionLost(f"PostgreSQL: {first_line(error)}") from None
+
+    def lineage(self) -> Lineage | None:
+        """Ask the server; this blocks. None for a standby, and for a server that does not tell."""
+        with suppress(Refused):
+            for row in block_on(self._rows(sql.LINEAGE)):
+                return Lineage(*row)
+        return None
+
+    def has_become_read_only(self) -> bool:
+        """Return whether the server has reported that since the login, as it does from 14 on."""
+        reported = self._libpq.parameter_status(b"default_transaction_read_only")
+        return reported == b"on" and self.state == "read-write"
 
     def is_stale(self) -> bool:
         """Return whether the server has sent something unasked, as it does when it hangs up."""
@@ -394,9 +416,9 @@ class Connection:
         schema = self._target.schema
         asked = [(sql.SERVER, ()), (sql.SESSION, [schema.encode(), b"marram_head"])]
         (server,), ((pid, has_head, may_flush),) = map(rows_of, await self.run(asked))
-        self.version, state = server
-        if state in unfit:
-            raise ConnectionLost(f"the server is in {state} mode")
+        self.version, self.state = server
+        if self.state in unfit:
+            raise ConnectionLost(f"the server is in {self.state} mode")
         # A pooler answers the login itself, with a process id that it has made up.
         has_session = pid == self._libpq.backend_pid
         is_yugabyte, is_cockroach = "-YB-" in self.version, "CockroachDB" in self.version
@@ -409,7 +431,7 @@ class Connection:
         for left in reversed(range(_CREATE_TRIES)):
             try:
                 self._layout = await self._migrate(
-                    " ASC" if is_yugabyte else "", has_head, may_flush, state == "read-write"
+                    " ASC" if is_yugabyte else "", has_head, may_flush, self.state == "read-write"
                 )
                 break
             except Refused as refused:
@@ -435,7 +457,7 @@ class Connection:
         schema, newest = self._target.schema, len(sql.MIGRATIONS)
         if not has_head:
             if not self._target.creates:
-                raise NotAStore(f"the schema {schema} holds no store")
+                raise NotAStore(f"the schema {schema} holds no store; check `schema=` in the URL")
             has_schema = await self._rows(sql.HAS_SCHEMA, schema.encode())
             if may_write:
                 # If the store can't have its layout, refuse before anything is created.

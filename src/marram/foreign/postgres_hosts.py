@@ -7,12 +7,19 @@ A pooler answers the login itself, even if its server is down, and may give libp
 (primary or standby). So an address is accepted only after its server has answered a query for its
 role.
 
+A server that takes writes can still be the wrong one: an old primary that has started again, or a
+server that was wiped. So a login that reaches a new or restarted primary asks the other servers of
+the URL too. It refuses two primaries of one cluster, and creates no store that has existed before.
+
 Not here: the URL's syntax (postgres_url.py), and all after the login (postgres_connection.py).
-Threading: any thread. A race can only make the order worse.
+Threading: any thread. A race can make the order worse, or ask the other servers twice.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from dataclasses import replace
 from math import ceil
 from typing import Final
 
@@ -23,8 +30,8 @@ from psycopg.conninfo import conninfo_attempts, make_conninfo
 from psycopg.errors import ConnectionTimeout
 
 from marram.api.recipes.coroutines import countdown
-from marram.errors import ConnectionLost, InvalidArgument, ServerError
-from marram.foreign.postgres_connection import Address, Connection, Session
+from marram.errors import ConnectionLost, Error, InvalidArgument, NotAStore, ServerError
+from marram.foreign.postgres_connection import Address, Connection, Lineage, Session
 from marram.foreign.postgres_errors import TOO_MANY, Refused, first_line
 from marram.foreign.postgres_url import PostgresTarget
 from marram.foundation.env import posix_env
@@ -44,6 +51,9 @@ _DEFAULTS: Final = {
 }
 """libpq's options, unless the URL gives them."""
 _OWN_ORDERS: Final = {(_WANTED, "prefer-standby"), ("load_balance_hosts", "random")}
+
+# The timeout of a login that only asks. libpq waits at least this long for a connection.
+_ASKING_S: Final = 2
 
 _REFUSED_LOGIN: Final = ("password", "authentication", "does not exist", "pg_hba", "permission")
 _NO_ROOM: Final = (
@@ -81,6 +91,7 @@ class Hosts:
         self._timeout_s = timeout_s
         self._failed_ns: dict[Address, int] = {}
         self._accepted: Address = ()  # the address of the last login that has succeeded
+        self._lineage: Lineage | None = None  # of that server, if the URL names several
 
     def log_in(self, **options: str) -> Connection:
         """Connect and log in; this blocks. options: for libpq; they override the URL's.
@@ -100,10 +111,9 @@ class Hosts:
             share_s = ceil(min(max(1, time_left() / (len(attempts) - tried)), 2**20))
             attempt.setdefault("connect_timeout", share_s if self._timeout_s else 0)
             address = _address(attempt)
-            fill_standard()
+            others = [each for each in attempts if _name(_address(each)) != _name(address)]
             try:
-                session = Session.connect(make_conninfo("", **attempt))
-                opened = Connection(session, address, unfit, self._target, self._timeout_s)
+                opened = self._open(attempt, unfit, others)
             except (ConnectionLost, psycopg.Error, UnicodeError) as error:
                 errors[address] = error
                 self.try_last(address)
@@ -127,6 +137,63 @@ class Hosts:
         if _OWN_ORDERS.isdisjoint(self._target.options):
             self._failed_ns[address] = posix_env().monotonic_ns()
 
+    def _open(
+        self, attempt: ConnMapping, unfit: tuple[str, ...], others: list[ConnMapping]
+    ) -> Connection:
+        """Log in at one address. Raises ConnectionLost also if its server is the wrong one."""
+        existing = replace(self._target, creates=False)
+        target = existing if others or self._accepted else self._target
+        try:
+            opened = _connect(attempt, unfit, target, self._timeout_s)
+        except NotAStore:
+            if self._accepted or [*self._with_store(others)]:
+                raise ConnectionLost(
+                    f"{_name(_address(attempt))} has lost the store. Restore it, or to begin with "
+                    "an empty store, connect again with only this server in the URL"
+                ) from None
+            if target is self._target:
+                raise
+            opened = _connect(attempt, unfit, self._target, self._timeout_s)
+        try:
+            if unfit and others and (lineage := opened.lineage()) and lineage != self._lineage:
+                self._check_only_primary(opened, lineage, others)
+                self._lineage = lineage
+        except BaseException:
+            opened.close()
+            raise
+        return opened
+
+    def _check_only_primary(
+        self, opened: Connection, own: Lineage, others: list[ConnMapping]
+    ) -> None:
+        """Raise ConnectionLost if the cluster has a second primary, or has had a newer one."""
+        rivals = [each[1:] for each in self._with_store(others) if each[0] == opened.state]
+        last = self._lineage
+        is_back = last is not None and last.timeline > own.timeline
+        if is_back and _name(self._accepted) != _name(opened.address):
+            rivals.append((self._accepted, last))
+        for address, rival in rivals:
+            if rival and rival.cluster == own.cluster and rival.timeline != own.timeline:
+                names = _name(opened.address), _name(address)
+                old, new = names if own.timeline < rival.timeline else reversed(names)
+                raise ConnectionLost(
+                    f"{new} has been promoted, but {old} is a primary too; stop the old primary. "
+                    "To return to it instead, stop the new one, and restart this program"
+                )
+
+    def _with_store(
+        self, attempts: list[ConnMapping]
+    ) -> Iterator[tuple[str, Address, Lineage | None]]:
+        """Yield the state, address and lineage of each server that answers and has the store."""
+        target = replace(self._target, creates=False, upgrades=False)
+        for attempt in attempts:
+            briefly = {**attempt, "connect_timeout": _ASKING_S}
+            with (
+                suppress(Error, Refused, psycopg.Error, UnicodeError),
+                closing(_connect(briefly, (), target, _ASKING_S)) as asked,
+            ):
+                yield asked.state, asked.address, asked.lineage()
+
     def _failure(self, errors: list[Exception], at_accepted: Exception | None = None) -> Exception:
         """Return the exception for a login that has failed at every address.
 
@@ -144,6 +211,14 @@ class Hosts:
         return (ConnectionLost if is_silent else LoginFailed)(text)
 
 
+def _connect(
+    attempt: ConnMapping, unfit: tuple[str, ...], target: PostgresTarget, timeout_s: float | None
+) -> Connection:
+    fill_standard()
+    session = Session.connect(make_conninfo("", **attempt))
+    return Connection(session, _address(attempt), unfit, target, timeout_s)
+
+
 def _is_refusal(error: Exception) -> bool:
     """Return whether a server has refused a login for its user, password or database."""
     reason = first_line(error)
@@ -153,3 +228,9 @@ def _is_refusal(error: Exception) -> bool:
 
 def _address(attempt: ConnMapping) -> Address:
     return attempt.get("host"), attempt.get("hostaddr"), attempt.get("port")
+
+
+def _name(address: Address) -> str:
+    """Name a server. The IP addresses of one host count as one server."""
+    host, number, port = address
+    return f"{host or number or 'the server'}{f':{port}' if port else ''}"

@@ -7,6 +7,7 @@
   instead, the last call fails alone, and the others after it.
 * While the server is unreachable, a call that was queued for longer than the timeout is not sent.
 * If a connection breaks, a read is sent once more. A write is not (rule write-sent-once).
+* A server that has become read-only may have been replaced, so its read is sent once more too.
 * A connection whose call was cancelled or timed out is closed, because its results are still due.
 * A read at a position that a standby has not reached yet waits for it, up to the handle's timeout.
 
@@ -174,11 +175,16 @@ class Pool:
                 used = taken or await self._open()
                 try:
                     results = await work(used)
+                    if not writes and used.has_become_read_only():
+                        raise ConnectionLost("PostgreSQL has become read-only")
                     connection, self._is_away = used, False
                     return results
                 except Refused as refused:
                     # After a failover the old primary may be a standby; look for the new one.
-                    connection = None if refused.state == READ_ONLY else used
+                    if refused.state == READ_ONLY:
+                        self._close_idle()
+                    else:
+                        connection = used
                     raise
                 except ConnectionLost as error:
                     # The idle connections lead to the same server, so don't trust them either.

@@ -171,6 +171,8 @@ SESSION: Final = """SELECT pg_backend_pid(),
 TIME_LIMIT: Final = "SELECT set_config('statement_timeout', current_setting('lock_timeout'), true)"
 """Give the rest of the transaction the handle's timeout: for long work with a short reply."""
 TIMELINE: Final = f"SELECT {_TIMELINE}"
+LINEAGE: Final = f"""SELECT system_identifier, {_TIMELINE}, pg_postmaster_start_time()::text
+    FROM pg_control_system() WHERE NOT pg_is_in_recovery()"""
 LAYOUT: Final = "SELECT layout FROM marram_head WHERE id = 1"
 RAISE_LAYOUT: Final = (
     "UPDATE marram_head SET layout = CASE WHEN layout = $1::bigint THEN $2::bigint END WHERE id = 1"
