@@ -90,8 +90,9 @@ _COCKROACH_SETTINGS: Final = {"enable_multiple_modifications_of_table": "on"}
 
 _MISMATCH: Final = (
     "in the schema {}, marram_head does not match marram's other tables, as after TRUNCATE, a dump "
-    "without data, or a restore over a newer layout; save the rows of marram_keys if it has any, "
-    "drop marram's tables, and then restore a whole dump or connect again"
+    "without data, or a restore over a newer layout. If a restore is running, wait for it. "
+    "Otherwise save the rows of marram_keys if it has any, drop marram's tables, and then restore "
+    "a whole dump or connect again"
 )
 _NO_LOG: Final = "this server lacks PostgreSQL's log"
 # The client waits this much longer than the server, whose timeout leaves no doubt about the
@@ -465,9 +466,7 @@ class Connection:
             if not has_schema:
                 await self.write([(f'CREATE SCHEMA IF NOT EXISTS "{schema}"', ())])
             await self.write([(sql.CREATE_HEAD, ())])
-        if not (heads := await self._rows(sql.LAYOUT)):
-            epoch = 1 + int.from_bytes(posix_env().random_bytes(4), "big") % (_EPOCHS - 1)
-            await self.write([(sql.INSERT_HEAD, [sql.bigint(epoch)])])
+        heads = await self._rows(sql.LAYOUT)
         found: int = heads[0][0] if heads else 0
         if found > newest:
             raise UnsupportedFormat(
@@ -487,7 +486,10 @@ class Connection:
             for migration in sql.MIGRATIONS[found:wanted]
             for text in migration
         ]
-        await self.write([(sql.RAISE_LAYOUT, [sql.bigint(found), sql.bigint(wanted)]), *steps])
+        # The head's row commits with the tables. Left alone, it would break a restore in progress.
+        epoch = 1 + int.from_bytes(posix_env().random_bytes(4), "big") % (_EPOCHS - 1)
+        head = [] if heads else [(sql.INSERT_HEAD, [sql.bigint(epoch)])]
+        await self.write([*head, (sql.RAISE_LAYOUT, [*map(sql.bigint, (found, wanted))]), *steps])
         return wanted
 
     async def _wanted_layout(self, found: int) -> int:

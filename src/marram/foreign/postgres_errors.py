@@ -66,6 +66,12 @@ class Refused(Exception):
             return StoreFull(f"{self}; free some space on the server")
         if self.state == READ_ONLY:
             return ReadOnlyForNow(f"{self}; connect to the primary")
+        if self.state == "42P01":
+            # Workers wait. If they ended, their restart would create an empty store.
+            return Busy(
+                f"{self}; the store was dropped, or a dump is being restored. Wait for the "
+                "restore; if it has failed, drop the schema and restore again"
+            )
         if self.state == "23505":
             return KeyExists(str(self))
         # A missing replica identity has the same SQLSTATE. So look for the setting's name, which is

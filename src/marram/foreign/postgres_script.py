@@ -46,7 +46,7 @@ BEGIN_READ_COMMITTED: Final[Statement] = "BEGIN ISOLATION LEVEL READ COMMITTED",
 COMMIT: Final[Statement] = "COMMIT", ()
 
 # Matches the names of our tables. The lookbehind skips a quoted schema that has such a name.
-_TABLE: Final = re.compile(r'(?<!")\bmarram_(head|keys|history|marks|epochs)\b')
+_TABLE: Final = re.compile(r'(?<!")\bmarram_(head|keys|keys_pkey|history|marks|epochs)\b')
 _PARAMETER: Final = re.compile(r"\$(\d+)::(\w+(?:\[\])?)")
 _IN_LAYOUT_1: Final = {
     sql.AWAIT: "SELECT $1::bytea, $2::bytea WHERE false",

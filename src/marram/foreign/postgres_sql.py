@@ -181,7 +181,12 @@ RAISE_LAYOUT: Final = (
 
 # -- parts -----------------------------------------------------------------------------------------
 
-_NOW: Final = f"(SELECT {_CLOCK})"  # computed once, and not for each row
+_RESTORED: Final = "'marram_keys_pkey'::regclass IS NOT NULL"
+"""Fails a statement while a dump is being restored, which adds this key after the rows.
+
+The planner removes the condition, and plans again if the table is replaced.
+"""
+_NOW: Final = f"(SELECT {_CLOCK} WHERE {_RESTORED})"  # computed once, and not for each row
 _ALIVE: Final = f"(deadline_ms = 0 OR deadline_ms > {_NOW})"
 _ONE_ALIVE: Final = f"(deadline_ms = 0 OR deadline_ms > {_CLOCK})"  # cheaper for a single row
 _WAS_ALIVE: Final = "(deadline_ms = 0 OR deadline_ms > made_ms)"
@@ -272,7 +277,7 @@ def _next_change(key: str, after: str) -> str:
 NOW: Final = f"SELECT {_NOW}"
 POSITION: Final = f"SELECT {_head(awaits=True)}"
 GET: Final = f"""SELECT value, changed, deadline_ms FROM marram_keys
-    WHERE key = $1::bytea AND {_ONE_ALIVE}"""
+    WHERE key = $1::bytea AND {_ONE_ALIVE} AND {_RESTORED}"""
 _LAST_CHANGE: Final = """coalesce(changed, (SELECT sequence FROM marram_history
     WHERE key BETWEEN name AND name ORDER BY key DESC, sequence DESC LIMIT 1))"""
 GET_VALUES: Final = f"""SELECT name, value, {_awaiting(_LAST_CHANGE)} IS NULL
@@ -449,7 +454,8 @@ _ADVISORY: Final = "'marram_head'::regclass::int"
 LOCK: Final = f"SELECT pg_advisory_xact_lock({_ADVISORY}, 1)"
 LOCK_UNSYNCED: Final = f"{LOCK}, set_config('synchronous_commit', 'off', true)"
 START: Final = f"""{TIME_LIMIT}, set_config('marram.reply_bytes', '0', true),
-    set_config('marram.now_ms', {_CLOCK.replace("statement_", "clock_")}::text, true)"""
+    set_config('marram.now_ms', {_CLOCK.replace("statement_", "clock_")}::text, true)
+    WHERE {_RESTORED}"""
 """Runs right after the lock is taken. It makes the settings that CLAIM and under_lock() read."""
 _ANNOUNCED_ROWS: Final = 16
 NOTIFY: Final = f"""SELECT pg_notify(encode($1::bytea, 'escape'),
