@@ -61,14 +61,14 @@ class Location:
     ) -> DB | RemoteDB:
         """Open the directory, or connect to the server.
 
-        create: create the store if the directory has none.
+        create: create the store if the directory, or the schema of PostgreSQL, has none.
         engine: the engine of a new store; an existing store must have it. None: any.
         read_only: change nothing in the directory, which may be on a read-only file system.
         """
         if self.directory is None:
             if engine is not None:
                 raise click.UsageError(ENGINE_IS_THE_SERVERS)
-            return self.connect()
+            return self.connect(create=create)
         db = self.open_directory(create=create, engine=engine, read_only=read_only)
         return db.keyspace(self.keyspace)
 
@@ -98,20 +98,23 @@ class Location:
             engine,
         )
 
-    def connect(self) -> RemoteDB:
-        """Connect to the server."""
+    def connect(self, *, create: bool = False) -> RemoteDB:
+        """Connect to the server. create: as for open()."""
         from marram.api.client.schemes import is_foreign
         from marram.api.client.sync import connect
 
         if self.address is None or not is_foreign(self.address):
             return connect(self.target().url)
         from marram.foreign.handle import parse_url
+        from marram.foreign.postgres_url import PostgresTarget
 
         if self.keyspace:
             raise click.UsageError(NO_KEYSPACES)
         target = parse_url(self.address)
         if not (target.password or target.password_file):
             target = replace(target, password=self.password)
+        if isinstance(target, PostgresTarget) and not create:
+            target = replace(target, creates=False)
         return connect(target.url)
 
     def chosen_keyspace(self, given: int | None) -> int | None:

@@ -328,7 +328,7 @@ class AsyncForeignDB(AsyncRemoteDB):
 
     @property
     def _place(self) -> tuple[str, int]:
-        return str(self._target), 0
+        return self._target.place, 0
 
     async def _settle(self, key: bytes) -> None:
         # This commit waits behind the earlier ones. It then fails, as no key has such a sequence.

@@ -10,7 +10,7 @@ Threading: frozen values.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 from urllib.parse import quote, unquote
 
@@ -26,6 +26,7 @@ _URL: Final = re.compile(
 _HOST: Final = re.compile(r"(?:\[(?P<ipv6>[^]]+)\]|(?P<name>[^:\[\]]*))(?::(?P<port>[0-9]{1,5}))?")
 _SCHEMA: Final = re.compile(r"(?!pg_)[a-z_][a-z0-9_]{0,62}")
 _FILES: Final = ("sslcert", "sslkey", "sslrootcert", "sslcrl", "sslcrldir", "passfile")
+_PLACES: Final = ("host", "hostaddr", "port", "dbname", "service")
 _SECRETS: Final = ("password", "secret", "_key")  # how the names of libpq's secret options end
 
 
@@ -44,6 +45,14 @@ class PostgresTarget(ForeignTarget):
     @property
     def url(self) -> str:
         return self._text(masks=False)
+
+    @property
+    def place(self) -> str:
+        where = {name: value for name, value in self.options if name in _PLACES}
+        # The default database has the user's name.
+        user = "" if self.database or "dbname" in where else self.user
+        bare = PostgresTarget(self.scheme, self.hosts, user=user, database=self.database)
+        return str(replace(bare, schema=self.schema, options=tuple(sorted(where.items()))))
 
     def __str__(self) -> str:
         return self._text(masks=True)
@@ -94,6 +103,11 @@ def parse_postgres_url(url: str) -> PostgresTarget:
             "[?schema=NAME&option=value...]; write @ / & in a password as %40 %2F %26"
         )
     options = {name: unquote(value) for name, _, value in pairs}
+    if "search_path" in options.get("options", "") and "schema" not in options:
+        raise InvalidArgument(
+            "marram does not use the URL's search_path, so URLs that differ in it would share one "
+            "store. Add schema=NAME to the URL, or schema=marram for the store that it has so far"
+        )
     schema, create = options.pop("schema", "marram"), options.pop("create", "on")
     listen, upgrade = options.pop("listen", "on"), options.pop("upgrade", "off")
     if not _SCHEMA.fullmatch(schema):

@@ -52,6 +52,11 @@ class ForeignTarget:
         """The whole URL, password included: for a new connection, not for a message."""
         return self._url(quote(self.password, safe=""))
 
+    @property
+    def place(self) -> str:
+        """The URL with only what selects the store, and so without the login and its options."""
+        return str(ForeignTarget(self.scheme, self.hosts, self.prefix))
+
     def __str__(self) -> str:
         return self._url("" if self.password_file else "***")
 

@@ -295,7 +295,7 @@ def drop(
 def _sharing(location: Location, *, create: bool = False) -> Iterator[Handle]:
     """Open a store to change its jobs. Producers and workers may open its directory meanwhile."""
     if location.directory is None or is_url(location.directory):
-        with location.open() as db:
+        with location.open(create=create) as db:
             yield db
     else:
         with open_shared(location.directory, create=create, _least_terms=None) as shared:
