@@ -171,7 +171,7 @@ class AsyncForeignDB(AsyncRemoteDB):
         return self._connections
 
     async def _position(self) -> Position:
-        return await self._keys.position()
+        return Position(*await self._keys.position())
 
     async def _open_reader(self, at_least: Position | None) -> ForeignReader:
         position = await self._keys.position()

@@ -5,7 +5,8 @@
   nothing writes nothing, and gets no sequence.
 * No answer shows a commit that is not durable yet (rule durable-before-shown).
 * A read at a past position reads the newest state first, and asks the history only for what may
-  have changed since. So a snapshot holds no connection and no transaction open.
+  have changed since. So a snapshot holds no connection and no transaction open. It shows the keys
+  that had not expired when that position was read.
 * A lease is a key's deadline in ms since 1970, by the server's clock. grant() returns the time to
   live as a negative number instead, which the commit converts; that saves a round trip.
 * An expired key is invisible at once. Handles that write or watch remove expired keys and old
@@ -93,6 +94,12 @@ _KEPT_WATERMARKS: Final = (
 _row: Final = partial(tuple.__new__, Row)  # HOT: makes a Row without a Python frame
 
 
+class _Seen(Position):
+    """A position that a query has returned. now_ms: the server's time at that query."""
+
+    now_ms: int
+
+
 class _Head(NamedTuple):
     """The newest position that a query saw, the time of that commit, and the oldest sequence."""
 
@@ -146,7 +153,7 @@ class PostgresDriver(Driver):
     async def read(self, keys: Sequence[bytes], at: At = None) -> Found:
         query: Statement = sql.GET_MANY, [byteas(keys)]
         if at is not None:
-            query = sql.GET_AT, [*query[1], bigint(at.sequence)]
+            query = sql.GET_AT, [*query[1], *_state(at)]
         head, rows = await self._rows(query, at)
         by_key = {row.key: row for row in rows}
         return Found(at or head.position, [by_key.get(key) for key in keys])
@@ -189,7 +196,7 @@ class PostgresDriver(Driver):
 
     async def count(self, within: Range, at: At = None) -> Count:
         if at is not None:
-            query = sql.COUNT_AT, (*_bounds(within), bigint(at.sequence))
+            query = sql.COUNT_AT, (*_bounds(within), *_state(at))
             return Count(at, int((await self._rows(query, at))[1][0].value))
         _, result = await self._pool.run((sql.TIME_LIMIT, ()), (sql.COUNT, _bounds(within)))
         return Count(_head(result.get_value(0, 0)).position, _number(result, 1))
@@ -269,7 +276,7 @@ class PostgresDriver(Driver):
         self, within: Range, limit: int, reverse: bool, at: At, columns: sql.Columns
     ) -> tuple[Position, list[Any], bool]:
         low, high = _bounds(within)
-        rest = bigint(limit + 1), bigint(_NEWEST if at is None else at.sequence)
+        rest = bigint(limit + 1), *([bigint(_NEWEST)] if at is None else _state(at))
         text = sql.scan(reverse, columns, self._pool.is_distributed, awaits=at is None)
         query = text, (low, high, *rest)
         make = None if limit <= DECODED_ROWS else _row if columns == sql.ROWS else tuple
@@ -406,14 +413,21 @@ def _with_head(result: PGresult | list[Any], at: At) -> tuple[_Head, list[Any]]:
 
 def _head(text: bytes | None) -> _Head:
     """Parse a query's head. Raises ServerError if the history lacks commits that the keys have."""
-    numbers = [*map(int, (text or b"").split()[:5])]
-    if len(numbers) < 5 or numbers[4] > numbers[1]:
+    numbers = [*map(int, (text or b"").split()[:6])]
+    if len(numbers) < 6 or numbers[4] > numbers[1]:
         raise ServerError(
             "the store's history is incomplete, as after a restore over a store that existed; "
             "stop its programs, drop the schema, and restore the dump again"
         )
-    epoch, sequence, made_ms, oldest, _ = numbers
-    return _Head(Position(epoch, sequence), made_ms, oldest)
+    epoch, sequence, made_ms, oldest, _, now_ms = numbers
+    position = _Seen(epoch, sequence)
+    position.now_ms = now_ms
+    return _Head(position, made_ms, oldest)
+
+
+def _state(at: Position) -> tuple[bytes, bytes]:
+    """Return the sequence and the time to read at. Only a watch's check of `at` has no time."""
+    return bigint(at.sequence), bigint(at.now_ms if isinstance(at, _Seen) else 0)
 
 
 def _fitting(rows: list[Any], limit: int) -> int:

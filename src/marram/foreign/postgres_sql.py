@@ -189,7 +189,6 @@ The planner removes the condition, and plans again if the table is replaced.
 _NOW: Final = f"(SELECT {_CLOCK} WHERE {_RESTORED})"  # computed once, and not for each row
 _ALIVE: Final = f"(deadline_ms = 0 OR deadline_ms > {_NOW})"
 _ONE_ALIVE: Final = f"(deadline_ms = 0 OR deadline_ms > {_CLOCK})"  # cheaper for a single row
-_WAS_ALIVE: Final = "(deadline_ms = 0 OR deadline_ms > made_ms)"
 _HEAD: Final = "FROM marram_head WHERE id = 1"
 _ROW: Final = "key, value, changed, deadline_ms"
 _NAMED_ROW: Final = "LATERAL (SELECT * FROM marram_keys WHERE key = name LIMIT 1) AS stored"
@@ -214,6 +213,11 @@ THEN_FLUSH: Final = f"NOT pg_is_in_recovery() THEN {_FLUSH}"
 def _awaiting(sequence: str, marked: str = WATERMARK) -> str:
     """Return a column that makes the transaction wait for a sync if `sequence` is not marked."""
     return f"CASE WHEN {sequence} > {marked} AND {THEN_FLUSH} END"
+
+
+def _alive_at(parameter: int) -> str:
+    """Whether a row had not expired at the time in this parameter."""
+    return f"(deadline_ms = 0 OR deadline_ms > ${parameter}::bigint)"
 
 
 def _epoch_of(sequence: str) -> str:
@@ -242,12 +246,12 @@ def _page(order: str, columns: Columns) -> str:
 
 
 def _head(*, awaits: bool) -> str:
-    """The text "epoch sequence made_ms oldest marked", of the newest commit.
+    """The text "epoch sequence made_ms oldest marked now_ms", of the newest commit.
 
     awaits: wait until that commit is durable. Then the text may end with a further word.
     """
     return f"""(SELECT concat_ws(' ', {_epoch_of("sequence")}, sequence, made_ms, oldest, marked,
-            {_awaiting("sequence", "marked") if awaits else "NULL"})
+            {_NOW}, {_awaiting("sequence", "marked") if awaits else "NULL"})
         FROM marram_head, (SELECT sequence, made_ms, {WATERMARK} AS marked FROM marram_history
             ORDER BY sequence DESC LIMIT 1) AS last WHERE id = 1)::bytea"""
 
@@ -297,19 +301,20 @@ STATS: Final = f"SELECT oldest, history_s, current_setting('synchronous_commit')
 
 GET_AT: Final = _with_head(
     f"""SELECT {_ROW} FROM marram_keys
-        WHERE key = ANY($1::bytea[]) AND changed <= $2::bigint AND {_ALIVE}
+        WHERE key = ANY($1::bytea[]) AND changed <= $2::bigint AND {_alive_at(3)}
     UNION ALL SELECT {_ROW} FROM unnest($1::bytea[]) AS asked (name),
         LATERAL ({_next_change("name", "$2::bigint")}) AS replaced
-        WHERE {_WAS_ALIVE}"""
+        WHERE {_alive_at(3)}"""
 )
-"""The rows of the keys $1 at the sequence $2, from marram_keys or, if replaced, the history."""
+"""The rows of the keys $1 at the sequence $2 and the time $3, from marram_keys or the history."""
 COUNT_AT: Final = _with_head(
     f"""SELECT 'count'::bytea, (
-        (SELECT count(*) FROM marram_keys WHERE {_IN_RANGE} AND changed <= $3::bigint AND {_ALIVE})
+        (SELECT count(*) FROM marram_keys WHERE {_IN_RANGE} AND changed <= $3::bigint
+            AND {_alive_at(4)})
         + (SELECT count(*) FROM marram_history WHERE {_RECENT_IN_RANGE} AND changed <= $3::bigint
-            AND sequence > $3::bigint AND {_WAS_ALIVE}))::text::bytea, 0::bigint, 0::bigint"""
+            AND sequence > $3::bigint AND {_alive_at(4)}))::text::bytea, 0::bigint, 0::bigint"""
 )
-"""One row, whose value is the number of keys that a range had at the sequence $3."""
+"""One row, whose value is the number of keys that a range had at the sequence $3 and the time $4."""
 CHANGES: Final = f"""WITH
     part AS (SELECT epoch, oldest, {_NEWEST} AS newest, {WATERMARK} AS marked,
         coalesce((SELECT sequence FROM marram_history
@@ -402,7 +407,7 @@ def check(position: Position) -> Statement:
     return _CHECK, (bigint(position.epoch), bigint(position.sequence))
 
 
-# -- scans: $3 is the limit, and $4 the sequence to read at ---------------------------------------
+# -- scans: $3 is the limit; $4 and $5 are the sequence and the time to read at -------------------
 
 
 @cache
@@ -422,12 +427,13 @@ def first(reverse: bool) -> str:
 def scan(reverse: bool, columns: Columns, is_distributed: bool, awaits: bool) -> str:
     """Return the query for the rows that a range had at $4, and still has.
 
+    awaits: read the newest state. The query then has no $5.
     In PostgreSQL's serial plans UNION ALL returns one part after the other. A distributed server
     has to merge the head in by key, which costs 8 % more.
     """
     order = "DESC" if reverse else "ASC"
     rows = f"""SELECT {_page(f"key {order}", columns)} FROM marram_keys
-        WHERE {_IN_RANGE} AND changed <= $4::bigint AND {_ALIVE}
+        WHERE {_IN_RANGE} AND changed <= $4::bigint AND {_ALIVE if awaits else _alive_at(5)}
         ORDER BY key {order} LIMIT $3::bigint"""
     return _with_head(
         rows, order if is_distributed else None, is_bare=columns != ROWS, awaits=awaits
@@ -436,12 +442,12 @@ def scan(reverse: bool, columns: Columns, is_distributed: bool, awaits: bool) ->
 
 @cache
 def scan_past(reverse: bool, columns: Columns, is_recent: bool) -> str:
-    """Return the query for the rows that a range had at $4, and that were replaced up to $5."""
+    """Return the query for the rows that a range had at $4, and that were replaced up to $6."""
     order = "DESC" if reverse else "ASC"
     key, in_range = (_RECENT_KEY, _RECENT_IN_RANGE) if is_recent else ("key", _IN_RANGE)
     rows = f"""SELECT {_page(f"{key} {order}", columns)} FROM marram_history
-        WHERE {in_range} AND changed <= $4::bigint AND {_WAS_ALIVE}
-        AND sequence > $4::bigint AND sequence <= $5::bigint
+        WHERE {in_range} AND changed <= $4::bigint AND {_alive_at(5)}
+        AND sequence > $4::bigint AND sequence <= $6::bigint
         ORDER BY {key} {order} LIMIT $3::bigint"""
     return _with_head(rows, order, is_bare=columns != ROWS)
 

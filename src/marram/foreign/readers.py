@@ -36,7 +36,7 @@ class ForeignReader(AsyncReader):
 
     @property
     def position(self) -> Position:
-        return self._position
+        return Position(*self._position)  # the driver may have returned a subclass
 
     async def get(self, key: bytes) -> bytes | None:
         return value_of(await self._row(key))
