@@ -394,9 +394,15 @@ class AsyncLock:
                 fallbacks = self._steps.fallbacks
                 found = await self._steps.run(TURN, (entry.owner, entry.token), wait_s, [AGAIN])
                 is_sure = self._steps.fallbacks == fallbacks and entry.fresh_s() > 0
-                if FIRST in found and not (is_sure or await self._renew(entry)):
+                if FIRST not in found or is_sure:
+                    return found
+                if not await self._renew(entry):
                     return []
-                return found
+                if self._db._job_steps is None:
+                    return found
+                # On PostgreSQL, the holder's renewal may have been in flight while its entry looked
+                # expired. The write above has waited for that renewal, so look again.
+                return await self._steps.run(TURN, (entry.owner, entry.token), 0, [AGAIN])
             except Error as error:
                 left_s, wait_s = min(time_left(), ttl_left()), 0
                 if left_s <= 0 or not is_passing(error):

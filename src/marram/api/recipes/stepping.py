@@ -177,7 +177,7 @@ class _FetchedKeys(Keys):
     """The Keys of a step that runs in a transaction.
 
     Only get() reads through the transaction. Ranges are read from its snapshot, so that they don't
-    conflict (rule steps-rely-on-get).
+    conflict (rule steps-rely-on-get). Only a range in which previous() finds no key must stay empty.
     """
 
     def __init__(
@@ -243,7 +243,11 @@ class _FetchedKeys(Keys):
 
     def previous(self, prefix: bytes, key: bytes) -> bytes | None:
         found = self._scan(Scan(prefix, prefix, key, True, 1, 1))
-        return found[0][0] if found else None
+        if found:
+            return found[0][0]
+        # On PostgreSQL, a renewal in flight can bring back a key that this read has seen expired.
+        self._transaction._done.ranges.append((prefix, key))
+        return None
 
     def count(self, prefix: bytes, stop: bytes = b"") -> int:
         async def fetch() -> list[int]:
