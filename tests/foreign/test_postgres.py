@@ -828,6 +828,7 @@ def test_a_store_moves_there_and_back_with_its_deadlines(run, url, tmp_path):
     assert sorted(run("dump", "--dir", tmp_path / "b").splitlines()) == original
 
 
+@pytest.mark.usefixtures("db")
 def test_an_empty_store_has_an_empty_dump(run, url):
     assert not run("dump", "--connect", url).strip()
 

@@ -142,18 +142,21 @@ class Hosts:
     ) -> Connection:
         """Log in at one address. Raises ConnectionLost also if its server is the wrong one."""
         existing = replace(self._target, creates=False)
-        target = existing if others or self._accepted else self._target
+        first = existing if others or self._accepted else self._target
         try:
-            opened = _connect(attempt, unfit, target, self._timeout_s)
+            opened = _connect(attempt, unfit, first, self._timeout_s)
         except NotAStore:
-            if self._accepted or [*self._with_store(others)]:
-                raise ConnectionLost(
-                    f"{_name(_address(attempt))} has lost the store. Restore it, or to begin with "
-                    "an empty store, connect again with only this server in the URL"
-                ) from None
-            if target is self._target:
-                raise
-            opened = _connect(attempt, unfit, self._target, self._timeout_s)
+            if not (self._accepted or [*self._with_store(others)]):
+                opened = _connect(attempt, unfit, self._target, self._timeout_s)
+            else:
+                # Look again: a standby may have a store that another program has just created.
+                try:
+                    opened = _connect(attempt, unfit, existing, self._timeout_s)
+                except NotAStore:
+                    raise ConnectionLost(
+                        f"{_name(_address(attempt))} has lost the store. Restore it, or to begin "
+                        "with an empty store, connect again with only this server in the URL"
+                    ) from None
         try:
             if unfit and others and (lineage := opened.lineage()) and lineage != self._lineage:
                 self._check_only_primary(opened, lineage, others)

@@ -26,7 +26,7 @@ _URL: Final = re.compile(
 _HOST: Final = re.compile(r"(?:\[(?P<ipv6>[^]]+)\]|(?P<name>[^:\[\]]*))(?::(?P<port>[0-9]{1,5}))?")
 _SCHEMA: Final = re.compile(r"(?!pg_)[a-z_][a-z0-9_]{0,62}")
 _FILES: Final = ("sslcert", "sslkey", "sslrootcert", "sslcrl", "sslcrldir", "passfile")
-_PLACES: Final = ("host", "hostaddr", "port", "dbname", "service")
+_PLACES: Final = ("host", "hostaddr", "port", "dbname", "service", "options")
 _SECRETS: Final = ("password", "secret", "_key")  # how the names of libpq's secret options end
 
 
@@ -48,11 +48,10 @@ class PostgresTarget(ForeignTarget):
 
     @property
     def place(self) -> str:
-        where = {name: value for name, value in self.options if name in _PLACES}
-        # The default database has the user's name.
-        user = "" if self.database or "dbname" in where else self.user
-        bare = PostgresTarget(self.scheme, self.hosts, user=user, database=self.database)
-        return str(replace(bare, schema=self.schema, options=tuple(sorted(where.items()))))
+        # The user stays, because a hosted service's pooler may choose the server by it.
+        bare = PostgresTarget(self.scheme, self.hosts, user=self.user, database=self.database)
+        where = tuple(sorted(each for each in self.options if each[0] in _PLACES))
+        return str(replace(bare, schema=self.schema, options=where))
 
     def __str__(self) -> str:
         return self._text(masks=True)

@@ -54,7 +54,7 @@ class ForeignTarget:
 
     @property
     def place(self) -> str:
-        """The URL with only what selects the store, and so without the login and its options."""
+        """The URL with only the parts that can select the store."""
         return str(ForeignTarget(self.scheme, self.hosts, self.prefix))
 
     def __str__(self) -> str:

@@ -177,7 +177,7 @@ class _FetchedKeys(Keys):
     """The Keys of a step that runs in a transaction.
 
     Only get() reads through the transaction. Ranges are read from its snapshot, so that they don't
-    conflict (rule steps-rely-on-get). Only a range in which previous() finds no key must stay empty.
+    conflict (rule steps-rely-on-get).
     """
 
     def __init__(
@@ -245,8 +245,10 @@ class _FetchedKeys(Keys):
         found = self._scan(Scan(prefix, prefix, key, True, 1, 1))
         if found:
             return found[0][0]
-        # On PostgreSQL, a renewal in flight can bring back a key that this read has seen expired.
-        self._transaction._done.ranges.append((prefix, key))
+        if self._stepper.db._job_steps is not None:
+            # On PostgreSQL, a renewal in flight can bring back a key that this read has seen
+            # expired. So the commit must check that the range is still empty.
+            self._transaction._done.ranges.append((prefix, key))
         return None
 
     def count(self, prefix: bytes, stop: bytes = b"") -> int:

@@ -1,0 +1,137 @@
+"""A handle never answers from an outdated, an empty or a half restored store."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import marram
+from marram.api.recipes.passing import is_passing
+from tests.foreign.postgres_server import postgres
+from tests.foreign.test_postgres import db, run, schema, sql, url  # noqa: F401
+from tests.foreign.test_postgres_failover import SETTINGS, connect, replicated
+from tests.polling import until
+
+# ruff: noqa: F811 - the fixtures are imported
+pytestmark = pytest.mark.slow
+
+
+def test_no_handle_uses_an_old_primary_that_has_started_again():
+    with replicated(is_synchronous=True) as (old, new, both):
+        with old.session() as sql:
+            sql.execute("CREATE ROLE plain LOGIN PASSWORD 'p' IN ROLE marram")
+        both = both.replace("marram@", "plain:p@")
+        with connect(both) as busy, connect(both) as idle:
+            old.kill()
+            new.promote()
+            busy[b"k"] = b"new"
+            old.start()
+            for call in (lambda: connect(both)), (lambda: idle.put(b"k", b"lost")):
+                with pytest.raises(marram.ConnectionLost, match="stop the old primary"):
+                    call()
+            assert busy[b"k"] == b"new"
+            new.kill()
+            with pytest.raises(marram.ConnectionLost, match="stop the old primary"):
+                busy.get(b"k")
+            old.kill()
+            new.start()
+            assert busy[b"k"] == idle[b"k"] == b"new"
+
+
+def test_a_wiped_server_gets_no_store_and_a_read_only_server_keeps_no_reader():
+    with postgres(*SETTINGS) as one, postgres(*SETTINGS) as two, one.session() as sql:
+        both = one.url_with(two, "app")
+        with connect(two.url("app")) as db:
+            db[b"k"] = b"two"
+        with connect(both) as db:
+            assert db[b"k"] == b"two"
+        with connect(one.url("app")) as db:
+            db[b"k"] = b"one"
+        with connect(both) as db, ThreadPoolExecutor(4) as threads:
+            assert set(threads.map(db.get, [b"k"] * 40)) == {b"one"}
+            sql.execute("ALTER SYSTEM SET default_transaction_read_only = on")
+            sql.execute("SELECT pg_reload_conf()")
+            until(lambda: db[b"k"] == b"two")
+            assert set(threads.map(db.get, [b"k"] * 40)) == {b"two"}
+
+
+def test_programs_that_start_together_create_one_store_beside_a_standby():
+    def epoch_of(url):
+        with connect(url) as db:
+            return db.position.epoch
+
+    with replicated(is_synchronous=True) as (one, two, _), ThreadPoolExecutor(6) as threads:
+        assert len(set(threads.map(epoch_of, [one.url_with(two, "new")] * 6))) == 1
+
+
+def test_a_handle_does_not_create_its_store_a_second_time(db, sql, schema):
+    db[b"k"] = b"v"
+    sql.execute(f"DROP SCHEMA {schema} CASCADE")
+    sessions = "FROM pg_stat_activity WHERE application_name = 'marram'"
+    until(lambda: not sql.execute(f"SELECT pg_terminate_backend(pid) {sessions}").rowcount)
+    with pytest.raises(marram.ConnectionLost, match="has lost the store"):
+        db.get(b"k")
+
+
+def test_no_call_answers_or_writes_while_a_dump_is_being_restored():
+    with postgres(*SETTINGS) as server, connect(url := server.url("app")) as db:
+        db[b"k"] = b"v"
+        dump = server.dump()
+        # psql would refuse the \unrestrict of a newer pg_dump in a part without its \restrict.
+        dump = b"\n".join(line for line in dump.split(b"\n") if b"restrict " not in line)
+        first_key = b"ALTER TABLE ONLY app.marram_epochs"
+        starts = b"COPY app.marram_epochs", b"COPY app.marram_keys", first_key
+        cuts = [0, *map(dump.index, starts), len(dump)]
+        calls = [
+            lambda: db.get(b"k"),
+            lambda: db.get_many([b"k"]),
+            lambda: list(db.scan(limit=1)),
+            lambda: list(db.scan()),
+            lambda: len(db),
+            lambda: db.put(b"k", b"lost"),
+            lambda: db.delete(b"k"),
+            lambda: db.queue("q").put(1),
+        ]
+        with server.session() as sql:
+            sql.execute("DROP SCHEMA app CASCADE")
+        for start, stop in zip(cuts[:-2], cuts[1:-1], strict=True):
+            server.restore(dump[start:stop])
+            for call in calls:
+                with pytest.raises(marram.ServerError, match="restore") as refused:
+                    call()
+                assert is_passing(refused.value)
+            with pytest.raises(marram.ServerError, match="restore"):
+                connect(url)
+        server.restore(dump[cuts[-2] :])
+        with connect(url) as new:
+            assert dict(db.scan()) == dict(new.scan()) == {b"k": b"v"}
+
+
+def test_commands_create_a_store_only_where_they_would_in_a_directory(run, url, tmp_path):
+    marram.open(tmp_path / "a").close()
+    for command in (
+        ("dump", "--connect", url),
+        ("scan", "--connect", url),
+        ("queue", "list", "--connect", url),
+        ("migrate", url, "--dir", tmp_path / "b"),
+        ("migrate", tmp_path / "a", "--connect", url, "--no-create"),
+    ):
+        assert "holds no store" in run(*command, status=1)
+    run("queue", "put", "q", "1", "--connect", url)
+
+
+def test_a_search_path_is_not_taken_for_the_schema(url, schema):
+    path = "&options=-csearch_path%3Dtenant"
+    with pytest.raises(marram.InvalidArgument, match="schema=marram"):
+        marram.connect(url.removesuffix(f"&schema={schema}") + path)
+    marram.connect(url + path).close()
+
+
+def test_a_block_guards_its_store_whatever_the_options_of_another_url(db, url):
+    with connect(f"{url}&application_name=other&create=off") as other, db.transaction() as t:
+        with pytest.raises(marram.InvalidArgument, match="inside a transaction"):
+            other[b"k"] = b"v"
+        other.queue("q").put(1, on=t)
+    with connect(f"{url}_2") as apart, db.transaction():
+        apart[b"k"] = b"v"
