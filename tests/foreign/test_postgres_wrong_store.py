@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from itertools import pairwise
 
 import pytest
 
@@ -18,10 +19,10 @@ pytestmark = pytest.mark.slow
 
 
 def test_no_handle_uses_an_old_primary_that_has_started_again():
-    with replicated(is_synchronous=True) as (old, new, both):
+    with replicated(is_synchronous=True) as (old, new, url):
         with old.session() as sql:
             sql.execute("CREATE ROLE plain LOGIN PASSWORD 'p' IN ROLE marram")
-        both = both.replace("marram@", "plain:p@")
+        both = url.replace("marram@", "plain:p@")
         with connect(both) as busy, connect(both) as idle:
             old.kill()
             new.promote()
@@ -82,7 +83,7 @@ def test_no_call_answers_or_writes_while_a_dump_is_being_restored():
         dump = b"\n".join(line for line in dump.split(b"\n") if b"restrict " not in line)
         first_key = b"ALTER TABLE ONLY app.marram_epochs"
         starts = b"COPY app.marram_epochs", b"COPY app.marram_keys", first_key
-        cuts = [0, *map(dump.index, starts), len(dump)]
+        cuts = [0, *map(dump.index, starts)]
         calls = [
             lambda: db.get(b"k"),
             lambda: db.get_many([b"k"]),
@@ -95,7 +96,7 @@ def test_no_call_answers_or_writes_while_a_dump_is_being_restored():
         ]
         with server.session() as sql:
             sql.execute("DROP SCHEMA app CASCADE")
-        for start, stop in zip(cuts[:-2], cuts[1:-1], strict=True):
+        for start, stop in pairwise(cuts):
             server.restore(dump[start:stop])
             for call in calls:
                 with pytest.raises(marram.ServerError, match="restore") as refused:
@@ -103,7 +104,7 @@ def test_no_call_answers_or_writes_while_a_dump_is_being_restored():
                 assert is_passing(refused.value)
             with pytest.raises(marram.ServerError, match="restore"):
                 connect(url)
-        server.restore(dump[cuts[-2] :])
+        server.restore(dump[cuts[-1] :])
         with connect(url) as new:
             assert dict(db.scan()) == dict(new.scan()) == {b"k": b"v"}
 

@@ -17,7 +17,7 @@ Threading: any thread. A race can make the order worse, or ask the other servers
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from math import ceil
@@ -138,7 +138,7 @@ class Hosts:
             self._failed_ns[address] = posix_env().monotonic_ns()
 
     def _open(
-        self, attempt: ConnMapping, unfit: tuple[str, ...], others: list[ConnMapping]
+        self, attempt: ConnMapping, unfit: tuple[str, ...], others: Sequence[ConnMapping]
     ) -> Connection:
         """Log in at one address. Raises ConnectionLost also if its server is the wrong one."""
         existing = replace(self._target, creates=False)
@@ -167,7 +167,7 @@ class Hosts:
         return opened
 
     def _check_only_primary(
-        self, opened: Connection, own: Lineage, others: list[ConnMapping]
+        self, opened: Connection, own: Lineage, others: Sequence[ConnMapping]
     ) -> None:
         """Raise ConnectionLost if the cluster has a second primary, or has had a newer one."""
         rivals = [each[1:] for each in self._with_store(others) if each[0] == opened.state]
@@ -185,7 +185,7 @@ class Hosts:
                 )
 
     def _with_store(
-        self, attempts: list[ConnMapping]
+        self, attempts: Sequence[ConnMapping]
     ) -> Iterator[tuple[str, Address, Lineage | None]]:
         """Yield the state, address and lineage of each server that answers and has the store."""
         target = replace(self._target, creates=False, upgrades=False)

@@ -314,7 +314,7 @@ COUNT_AT: Final = _with_head(
         + (SELECT count(*) FROM marram_history WHERE {_RECENT_IN_RANGE} AND changed <= $3::bigint
             AND sequence > $3::bigint AND {_alive_at(4)}))::text::bytea, 0::bigint, 0::bigint"""
 )
-"""One row, whose value is the number of keys that a range had at the sequence $3 and the time $4."""
+"""One row, whose value is how many keys a range had at the sequence $3 and the time $4."""
 CHANGES: Final = f"""WITH
     part AS (SELECT epoch, oldest, {_NEWEST} AS newest, {WATERMARK} AS marked,
         coalesce((SELECT sequence FROM marram_history
