@@ -213,7 +213,7 @@ def test_reads_and_what_could_not_be_part_of_the_block_go_on(db, tmp_path):
                 memoized = db.memoize()(double if db._is_async else abs)
                 assert await done(memoized(1)) == await done(memoized(1))
                 await done(memoized.forget(1))
-            for end in ("release", "done", "retry"):
+            for end in ("release", "retry"):
                 job = await done(jobs.take(timeout=0))
                 await done(job.renew())
                 await done(getattr(job, end)())
@@ -224,10 +224,32 @@ def test_reads_and_what_could_not_be_part_of_the_block_go_on(db, tmp_path):
             other.put(b"k", b"1")
 
         await inside(db, "transaction", body)
-        assert sum(await done(jobs.counts())) == 1
+        assert sum(await done(jobs.counts())) == 2
 
     with marram.open(tmp_path, durability="none") as other:
         in_one_task(db, program)
+
+
+@pytest.mark.parametrize("block", ["transaction", "batch", "run"])
+def test_a_job_is_not_completed_beside_a_block_that_may_still_fail(db, block):
+    async def program(db):
+        jobs = db.queue("jobs")
+        await done(jobs.put(1))
+        job = await done(jobs.take(timeout=0))
+
+        async def body(t):
+            with pytest.raises(marram.InvalidArgument, match=r"job.done\(on=t\)"):
+                await done(job.done())
+            with pytest.raises(marram.InvalidArgument, match=r"job.done\(on=t\)"):
+                async with Entered(job):
+                    pass
+
+        await inside(db, block, body)
+        assert sum(await done(jobs.counts())) == 1
+        await done(job.done())
+        assert sum(await done(jobs.counts())) == 0
+
+    in_one_task(db, program)
 
 
 def test_the_writes_of_a_memoized_function_itself_are_refused(db):

@@ -11,7 +11,7 @@ ExitStack, and it guards its store, through every handle and keyspace. These wri
 * Those of a signal handler, a finalizer or a logging handler.
 * Those of a generator's consumer, while the generator is suspended in the block. A test is the
   consumer of its pytest fixture.
-* What memoize(), locks and taken jobs write for themselves.
+* What memoize(), locks and taken jobs write for themselves, except a job's completion.
 * What an adapter writes through a handle that it has opened itself.
 * The commit of another transaction or batch. That is how a program writes beside a block.
 

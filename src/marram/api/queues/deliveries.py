@@ -20,6 +20,7 @@ from contextlib import suppress
 from traceback import format_exception, format_tb
 from typing import Final, Generic, NamedTuple, TypeVar
 
+from marram.api.handles.bypasses import check_write
 from marram.api.handles.job_steps import JobSteps
 from marram.api.handles.places import check_place
 from marram.api.handles.writes import BatchWrites
@@ -192,8 +193,21 @@ class Delivery(Generic[V]):
             )
         return self.id_, self.attempt, self.record, self.keep_ms
 
+    async def checked_done(self, on: AnyTransaction | None = None) -> None:
+        """See Job.done(). The program may call this inside a block, which a worker never does."""
+        try:
+            if on is None:
+                check_write(self.terms.db)
+        except InvalidArgument:
+            raise InvalidArgument(
+                f"{self} was not completed: it would stay completed if the transaction or batch "
+                "around this call failed. Write `job.done(on=t)` in a transaction `t`, or complete "
+                "the job after the block, as `with job, db.batch() as b:` does"
+            ) from None
+        await self.done(on)
+
     async def done(self, on: AnyTransaction | None = None) -> None:
-        """See Job."""
+        """Complete the job, or let a transaction do that."""
         steps, sql = self.terms.steps, self.terms.sql
         step = SUCCEED if self.keep_ms else DONE
         if on is None and sql is not None and b"-u" not in self.id_:
@@ -275,7 +289,7 @@ class Delivery(Generic[V]):
                     else:
                         await self.retry(0, reason_of(error))
             elif not self.has_ended:
-                await self.done()
+                await self.checked_done()
         finally:
             self.lease.end()  # if the store was unreachable, the expiring lease frees the job
 

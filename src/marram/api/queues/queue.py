@@ -222,6 +222,9 @@ class Queue(Generic[V]):
         found = finished(self._waited._claims.take(self._waited._values, timeout))
         return None if found is None else Job(found)
 
+    # Without this, `value in queue` would iterate, and so take jobs for ever.
+    __contains__ = None
+
     def __iter__(self) -> Self:
         return self
 
@@ -302,9 +305,10 @@ class Job(Generic[V]):
 
         on: a transaction; the job is completed if and only if that commits. A batch won't do.
 
-        Raises JobLost if the job has been requeued, dropped or ended meanwhile.
+        Raises JobLost if the job has been requeued, dropped or ended meanwhile. Without `on`,
+        raises InvalidArgument inside a transaction or a batch.
         """
-        finished(self._delivery.done(on))
+        finished(self._delivery.checked_done(on))
 
     def retry(self, delay: Duration | None = None, reason: str = "") -> None:
         """Return the job to the queue. If its attempts are used up, it becomes a dead letter.
