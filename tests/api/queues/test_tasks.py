@@ -47,6 +47,11 @@ class Order(pydantic.BaseModel):
     price: float
 
 
+class Patch(pydantic.BaseModel):
+    name: str | None = None
+    parts: dict[str, list[Patch]] = {}
+
+
 @pytest.fixture
 def db(tmp_path):
     with marram.open(tmp_path, durability="none") as found:
@@ -97,6 +102,19 @@ def test_arguments_and_results_come_back_as_their_annotations_say(jobs):
     result = typed.enqueue(mail, order, b"\xff", day, day, text="12", mail={1}, self={2})
     work(jobs)
     assert result.get() == (mail, 1e-7, b"\xff", [day, day], "12", {"mail": {1}, "self": {2}})
+
+
+def test_a_model_still_knows_which_of_its_fields_were_set(jobs):
+    @jobs.task
+    def update(first: Patch, *more: Patch, **named: Patch | None) -> list[Patch]:
+        return [first, *more, *filter(None, named.values())]
+
+    patches = [Patch(), Patch(name=None), Patch(parts={"a": [Patch(name="b"), Patch()]}), Patch()]
+    result = update.enqueue(*patches[:3], none=None, last=patches[3])
+    work(jobs)
+    assert [each.model_dump(exclude_unset=True) for each in result.get()] == [
+        each.model_dump(exclude_unset=True) for each in patches
+    ]
 
 
 def test_values_without_a_usable_annotation_come_back_exactly(jobs):
@@ -326,6 +344,30 @@ def test_a_name_belongs_to_one_function_which_a_notebook_may_define_again(db, jo
     ):
         with pytest.raises(marram.InvalidArgument, match="already has another task"):
             define()
+
+
+def test_a_name_belongs_to_one_function_also_on_two_objects_for_a_queue(db, tmp_path):
+    def define(jobs, module, file):
+        code = compile("@jobs.task\ndef send(): pass\n", file, "exec")
+        exec(code, {"jobs": jobs, "__name__": module})  # noqa: S102
+        return jobs
+
+    kept = [define(db.queue("x"), "mail", "mail.py")]
+    with pytest.raises(marram.InvalidArgument, match="already has another task"):
+        define(db.queue("x"), "sms", "sms.py")
+    # A script may be imported too, and a notebook's cells have a file each.
+    kept.append(define(db.queue("x"), "__main__", "mail.py"))
+    kept.append(define(db.queue("x"), "__main__", "cell-2"))
+    kept.append(define(db.queue("y"), "sms", "sms.py"))
+    db.close()
+    with marram.open(tmp_path, durability="none") as again:
+        define(again.queue("x"), "sms", "sms.py")
+
+
+def test_in_is_refused_because_iterating_would_take_the_jobs(jobs, monkeypatch):
+    monkeypatch.setattr(type(jobs), "__next__", lambda _: pytest.fail("it has iterated"))
+    with pytest.raises(TypeError):
+        assert 1 in jobs
 
 
 def test_mistakes_are_refused_at_once(db, jobs):

@@ -10,6 +10,7 @@
     outages.py     which errors of the store pass
     tasks.py       Task and AsyncTask: functions whose calls are jobs
     calls.py       how their arguments and results are stored
+    unset.py       which fields of their pydantic models were not set
     registry.py    the tasks of a queue, and the handler that runs them
     results.py     TaskResult and AsyncTaskResult
     endings.py     how their callers wait, on one feed for all

@@ -16,6 +16,7 @@ A job outlasts the code that has stored it, so it does not rely on the reader's 
 * "base64" has the outline of each of these annotations that has bytes. In JSON bytes look like
   text, so only an annotation with the same outline reads such a value, and it decodes no other as
   base 64.
+* "unset" has the fields of pydantic's models that were not set (unset.py).
 
 Where an annotation leaves a part open, as a bare `dict` does, JSON may be unable to keep that part.
 The value is then stored as "auto", if it fits the rest of the annotation.
@@ -28,6 +29,7 @@ from __future__ import annotations
 
 import inspect
 import json
+import sys
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -42,6 +44,7 @@ from marram.api.codecs.plain import NotPlain
 from marram.api.codecs.shapes import shape_of
 from marram.api.codecs.signatures import resolved, signature_of
 from marram.api.codecs.values import REFUSALS, Codec, value_codec
+from marram.api.queues.unset import mark_unset, unset_in
 from marram.errors import InvalidType
 from marram.foundation.env.alarms import ignoring
 from marram.foundation.native.json_text import loads
@@ -98,7 +101,7 @@ class Function:
         stored: dict[str, object] = {"task": self.name, "args": unnamed, "kwargs": named}
         if len(args) < len(bound.args):
             stored["by_place"] = len(args)
-        return _json(stored, typed)
+        return _json(stored, typed, lambda: self._signature.bind(*args, **kwargs).arguments)
 
     def decode_call(self, stored: Mapping[str, Any]) -> Call:
         """Return the call in a job's JSON. Raises one of REFUSALS."""
@@ -106,18 +109,21 @@ class Function:
         if not (isinstance(args, list) and isinstance(kwargs, dict)):
             raise ValueError('"args" must be an array, and "kwargs" an object')
         bound = self._bind(args, kwargs, partial(self._read, stored))
+        mark_unset(bound.arguments, stored.get("unset"))
         return Call(self, bound.arguments, *_split(bound, stored.get("by_place", len(bound.args))))
 
     def encode_result(self, value: object) -> bytes:
         """Return a result record. Raises InvalidType."""
         typed: dict[str, str] = {}
         stored = self._write(typed, _RETURN, _RETURN, value)
-        return _json({"task": self.name, "value": stored}, typed)
+        return _json({"task": self.name, "value": stored}, typed, lambda: value)
 
     def decode_result(self, record: bytes) -> Any:
         """Return the value in a result record. Raises one of REFUSALS."""
         stored = loads(record)
-        return self._read(stored, _RETURN, _RETURN, stored["value"])
+        value = self._read(stored, _RETURN, _RETURN, stored["value"])
+        mark_unset(value, stored.get("unset"))
+        return value
 
     # -- private -----------------------------------------------------------------------------------
 
@@ -244,10 +250,16 @@ def _split(bound: BoundArguments, count: int) -> tuple[Sequence[object], dict[st
     return args[:count], named | bound.kwargs
 
 
-def _json(stored: dict[str, object], typed: Mapping[str, str]) -> bytes:
-    """Return a job or a record. typed: the outlines of its typed values, by label."""
+def _json(
+    stored: dict[str, object], typed: Mapping[str, str], given: Callable[[], object]
+) -> bytes:
+    """Return a job or a record.
+
+    typed: the outlines of its typed values, by label. given: returns its arguments, or its result.
+    """
+    unset = unset_in(given()) if typed and "pydantic" in sys.modules else None
     outlines = {label: outline for label, outline in typed.items() if outline}
-    members = {"typed": sorted(typed), "base64": outlines}
+    members = {"typed": sorted(typed), "base64": outlines, "unset": unset}
     return _dumps(stored | {name: each for name, each in members.items() if each}).encode()
 
 

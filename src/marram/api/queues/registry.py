@@ -14,12 +14,16 @@ import inspect
 import json
 from collections.abc import Awaitable, Callable
 from math import ceil
-from typing import Any
+from typing import Any, Final
+from weakref import WeakValueDictionary
 
 from marram.api.queues.calls import Call, Function
 from marram.api.queues.deliveries import Delivery, Terms, delay_ms
 from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration, to_seconds
+
+_latest: Final[WeakValueDictionary[tuple[object, ...], Registry]] = WeakValueDictionary()
+"""The Registry that last got each task in this process, by the store, the queue and the name."""
 
 
 class Registry:
@@ -54,11 +58,14 @@ class Registry:
         if not self._is_async and inspect.iscoroutinefunction(call):
             raise InvalidType(f"the task {name} is an `async def`: use a queue of open_async()")
         former = self._functions.get(name)
-        if former is not None and former.call != call and not _redefines(call, former.call):
+        is_taken = former is not None and former.call != call and not _redefines(call, former.call)
+        # Another object for the same queue counts too, because its jobs would call this function.
+        key = terms.db._place, terms.name, name
+        if is_taken or _latest.get(key, self)._has_from_another_module(name, call):
             raise InvalidArgument(f"the queue already has another task {name}: give one a name=")
         keep_ms = delay_ms(keep, "keep") or ceil(to_seconds(keep, "keep"))
         function = self._functions[name] = Function(call, name, takes_job, keep_ms)
-        self._terms[name] = terms
+        self._terms[name], _latest[key] = terms, self
         return function
 
     def decode(self, data: bytes) -> Call:
@@ -87,6 +94,21 @@ class Registry:
             return _record_awaited(function, job, value)
         _record(function, job, value)
         return value
+
+    def _has_from_another_module(self, name: str, call: Callable[..., Any]) -> bool:
+        """Return whether an open handle has a task of this name from another module and file.
+
+        A script that is also imported has two modules, and a notebook has a file for each cell.
+        """
+        if name not in self._functions or self._terms[name].db._resource.is_closing:
+            return False
+        new, old = inspect.unwrap(call), inspect.unwrap(self._functions[name].call)
+        return (
+            inspect.isfunction(new)
+            and inspect.isfunction(old)
+            and new.__module__ != old.__module__
+            and new.__code__.co_filename != old.__code__.co_filename
+        )
 
 
 def _record(function: Function, job: Delivery[Any], value: object) -> None:
