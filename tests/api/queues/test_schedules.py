@@ -129,6 +129,23 @@ def test_a_clock_that_is_a_little_ahead_doubles_no_firing(monkeypatch):
     site.db.close()
 
 
+@pytest.mark.parametrize(
+    "when", [{"cron": "0 3 * * *"}, {"cron": "0 2 * * *", "zone": "UTC"}, {"every": 86400}]
+)
+def test_a_schedule_with_other_times_waits_for_the_next_of_them(monkeypatch, when):
+    night = datetime(2027, 1, 1, 0, 20, tzinfo=BERLIN)
+    site = Site(monkeypatch, night, cron="0 2 * * *", zone=BERLIN)
+    assert site.look() == 0
+    site.workers, site.when = [], when
+    site.look(12 * 60)
+    site.workers = [site.new_worker()]
+    assert site.look() == 0
+    # A time that is missed from now on is caught up.
+    site.workers = [site.new_worker()]
+    assert site.look(24 * 60) == 1
+    site.db.close()
+
+
 def test_a_zone_of_pytz_counts_by_its_name(monkeypatch):
     class Pytz(tzinfo):  # whose arithmetic keeps one offset, and which has no fold
         zone, localize = "Europe/Berlin", None

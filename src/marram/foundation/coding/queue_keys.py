@@ -9,6 +9,7 @@
     marram-queues/{NAME}/result/ID          the result of a task that is done, with a TTL
     marram-queues/{NAME}/unique/HASH        the id of the last job that was put with a unique key
     marram-queues/{NAME}/schedule/NAME      when a schedule last fired, and the id of its job
+    marram-queues/{NAME}/times/NAME         the times that were last declared for that schedule
 
 Each job has exactly one state key: ready, delayed, taken or dead. Its value is a Deliveries, so a
 change of state writes a few bytes, however large the job is.
@@ -70,6 +71,11 @@ class QueueKeys:
     def schedule(self) -> bytes:
         """The prefix of the records of schedules."""
         return self.root + b"schedule/"
+
+    @property
+    def times(self) -> bytes:
+        """The prefix of the declared times of schedules."""
+        return self.root + b"times/"
 
     def of_state(self, state: str) -> bytes:
         """Return the prefix of one of STATES."""

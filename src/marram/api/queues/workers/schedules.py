@@ -4,6 +4,9 @@ A schedule is declared in code. The store has only the time of its last firing a
 which one step checks and advances (commands/queue_steps.py). So the workers need no leader, and
 after any downtime one job is put. The workers' wall clocks decide when a schedule is due.
 
+A second key names the schedule's times. A worker that declares other times counts from its start,
+because the new times that lie before then were not missed.
+
 A firing that lies a little in the future comes from a worker whose clock is ahead, and counts. One
 that lies more than ten minutes ahead would silence the schedule, so it is logged and moved to now.
 
@@ -14,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import UTC, datetime, tzinfo
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from marram.api.queues.deliveries import Terms
@@ -29,11 +32,19 @@ from marram.foundation.env import posix_env
 from marram.foundation.env.installation import install_command
 from marram.foundation.env.skipping import sleep_limit_s
 
-Times = Callable[[int], int]
-"""Returns the first time of a schedule after a time. Both are milliseconds since 1970."""
-
 _AHEAD_MAX_MS: Final = 600_000
 _EXAMPLE: Final = 'such as "30 2 * * *": minute, hour, day, month, day of the week'
+
+
+class Times(NamedTuple):
+    """The times of a schedule.
+
+    after: returns the first of them after a time. Both are milliseconds since 1970.
+    text: names them in the store.
+    """
+
+    after: Callable[[int], int]
+    text: str
 
 
 class Schedule:
@@ -70,6 +81,8 @@ class Schedule:
         """Put the job if it is due, and no other worker is quicker. Return the seconds to wait."""
         self.has_room = True
         try:
+            if not self._next_ms:
+                await self.terms.steps.in_transaction(self._declare)
             if self.is_due:
                 await self._fire()
             if self._stored_ms > self.terms.db._wall_ms() + _AHEAD_MAX_MS:
@@ -81,6 +94,16 @@ class Schedule:
             return self._outage.pause_s()
         now_ms = self.terms.db._wall_ms()
         return sleep_limit_s(self.terms.db._clock, max(0, self._next_ms - now_ms) / 1000)
+
+    def _declare(self, t: Keys) -> None:
+        """Store the schedule's times. If they have changed, move its last firing to now."""
+        keys, text = self.terms.keys, self._times.text.encode()
+        former = t.get(keys.times + self._key)
+        if former != text:
+            t.put(keys.times + self._key, text)
+            if former is not None and (record := t.get(keys.schedule + self._key)):
+                fired_ms, last = read_schedule(record)
+                t.put(keys.schedule + self._key, b"%d %s" % (max(fired_ms, t.now_ms), last))
 
     async def _fire(self) -> None:
         now_ms, number = stamp(self.terms.db._wall_ms)
@@ -107,7 +130,7 @@ class Schedule:
         self._count_from(await self.terms.steps.in_transaction(rewind))
 
     def _count_from(self, fired_ms: int) -> None:
-        self._stored_ms, self._next_ms = fired_ms, self._times(fired_ms)
+        self._stored_ms, self._next_ms = fired_ms, self._times.after(fired_ms)
 
 
 def times_of(every: Duration | None, cron: str | None, zone: str | tzinfo) -> Times:
@@ -119,7 +142,7 @@ def times_of(every: Duration | None, cron: str | None, zone: str | tzinfo) -> Ti
     if zone != "UTC":
         raise InvalidArgument("zone= is for cron=; every= counts from 1970 in UTC")
     every_ms = check_seconds(every, "every")
-    return lambda after_ms: (after_ms // every_ms + 1) * every_ms
+    return Times(lambda after_ms: (after_ms // every_ms + 1) * every_ms, str(every_ms))
 
 
 def _cron_times(cron: str | None, zone: tzinfo) -> Times:
@@ -143,7 +166,8 @@ def _cron_times(cron: str | None, zone: tzinfo) -> Times:
         raise InvalidArgument(f"cron={cron!r}: {error}; give five fields, {_EXAMPLE}") from None
     if is_never:
         raise InvalidArgument(f"cron={cron!r} matches no future time")
-    return times
+    # Not every zone has a name that is the same in each process, so an offset stands for it.
+    return Times(times, " ".join([*cron.split(), f"{datetime(2020, 1, 1, tzinfo=zone):%z}"]))
 
 
 def _zone_of(zone: str | tzinfo) -> tzinfo:
