@@ -77,10 +77,11 @@ class AsyncWorker:
     async def run(self, *, until_empty: bool = False, signals: bool = True) -> None:
         """Run jobs until stop(), SIGTERM or Ctrl-C; see Worker.run().
 
-        Inside a web server, which has its own signal handlers, give signals=False. If this is
-        cancelled, it cancels the handlers at once, and releases their jobs.
+        A web server's own signal handler gets the signal once the worker has ended; with
+        signals=False it gets it at once. If this is cancelled, it cancels the handlers at once, and
+        releases their jobs.
         """
-        with self._plan.running(signals):
+        with self._plan.running(signals, tells_host=True):
             await Run(self._plan, _Tasks(), until_empty).supervise()
 
     def stop(self) -> None:

@@ -7,7 +7,6 @@ assignment, and a run looks at them in its next tick.
 
 from __future__ import annotations
 
-import signal
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -15,11 +14,10 @@ from contextlib import ExitStack, contextmanager
 from marram.api.queues.deliveries import delay_ms
 from marram.api.queues.workers.routes import Route
 from marram.api.queues.workers.schedules import Schedule
+from marram.api.queues.workers.signals import listening
 from marram.errors import Closed, InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration
 from marram.foundation.env import posix_env
-from marram.foundation.env.current import system
-from marram.foundation.env.forks import handle_signal
 from marram.foundation.env.stop_signals import StopSignals
 
 
@@ -101,18 +99,21 @@ class Plan:
             self.stop_at_ns = posix_env().monotonic_ns() + self.grace_ns
 
     @contextmanager
-    def running(self, signals: bool, cut_off: Callable[[], None] = _nothing) -> Iterator[None]:
+    def running(
+        self, signals: bool, cut_off: Callable[[], None] = _nothing, *, tells_host: bool = False
+    ) -> Iterator[None]:
         """Mark the worker as running, and handle its signals, for the duration of a block.
 
-        signals: on the main thread, SIGTERM or SIGINT begins the grace period; a second ends it.
+        signals: SIGTERM or SIGINT begins the grace period; a second ends it.
         cut_off: called in the handler of that second signal.
+        tells_host: see listening().
         """
         received = StopSignals()
 
-        def on_signal() -> None:
+        def on_signal(is_main: bool) -> None:
             received.count()
             self.stop(received.at_once)
-            if received.at_once:
+            if received.at_once and is_main:
                 cut_off()
 
         self.check()
@@ -120,11 +121,8 @@ class Plan:
             raise InvalidArgument("this worker is already running; raise its concurrency instead")
         with ExitStack() as undo:
             undo.callback(self._end)
-            if signals and threading.current_thread() is threading.main_thread():
-                for number in system.STOP_SIGNALS:
-                    # None means a handler installed by C code, which could not be restored.
-                    if signal.getsignal(number) is not None:
-                        undo.callback(handle_signal(number, on_signal))
+            if signals:
+                undo.enter_context(listening(on_signal, tells_host=tells_host))
             yield
 
     def _end(self) -> None:

@@ -101,7 +101,8 @@ class Worker:
         """Run jobs until stop(), SIGTERM or Ctrl-C. A later signal ends the grace period.
 
         until_empty: also return once no job is ready or taken.
-        signals: whether to handle these signals meanwhile. Only the main thread can.
+        signals: whether to stop at these signals. That needs a worker on the main thread, which
+            passes them on to the other workers of its process.
 
         The worker outlives an outage of its server. Raises WorkerStuck if a handler has not
         returned `grace` seconds after its time limit; let that end the process.
