@@ -20,7 +20,8 @@ No lock can promise that its holder still has it while it works: a process may b
 than the TTL and continue without noticing. So the protected resource should refuse a token that is
 lower than one it has seen, or be written in a transaction that reads lock.key.
 
-Not here: the keys (keys.py), and what counts as the same caller (handles/callers.py).
+Not here: the keys (keys.py), which waiter of a handle waits at the store (lines.py), and what
+counts as the same caller (handles/callers.py).
 Threading: any thread or task. One setdefault() takes an object, and one pop() frees it.
 """
 
@@ -35,6 +36,7 @@ from weakref import WeakValueDictionary
 
 from marram.api.handles.callers import BlockCaller, Caller, has_loop, like_async_def
 from marram.api.locks.keys import FLOOR, counter_of, is_sweep_due, read_floor, read_newest, sweep
+from marram.api.locks.lines import Place
 from marram.api.recipes.clean_ups import repeated_if_cancelled
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
 from marram.api.recipes.leases import Lease, checked_ttl
@@ -344,22 +346,31 @@ class AsyncLock:
 
     async def _wait_for_turn(self, entry: _Entry, time_left: Callable[[], float]) -> bool:
         """Join the queue, and wait until the entry is the first; False if the time is up before."""
-        found: list[bytes] = []
-        wait_s, root = 1.0, self._steps.root
-        while FIRST not in found:
-            if not found:
-                # The entry has not joined the queue yet, or has expired.
-                entry.joining = Stepper(self._db, root, _unless_taken(self._db, root, time_left))
-                try:
-                    found = await self._take_place(entry)
-                except _Taken:
-                    return False
-            elif wait_s <= 0 and await self._give_up(entry):
+        root = self._steps.root
+        while True:
+            entry.joining = Stepper(self._db, root, _unless_taken(self._db, root, time_left))
+            try:
+                found = await self._take_place(entry)
+            except _Taken:
                 return False
-            else:
+            if found and FIRST not in found:
+                found = await self._wait_in_line(entry, time_left)
+            if found:
+                return FIRST in found
+            # The entry has not joined the queue, or has expired.
+
+    async def _wait_in_line(self, entry: _Entry, time_left: Callable[[], float]) -> list[bytes]:
+        """Return [FIRST]; [] if the entry has expired; or [AGAIN] if it has left at the timeout."""
+        place, found, wait_s = Place(self._db, self.name, entry.token), [AGAIN], 1.0
+        try:
+            while found and FIRST not in found:
+                if wait_s <= 0 and await self._give_up(entry):
+                    break
                 wait_s = min(time_left(), self._ttl_s / 3)
-                found = await self._turn(entry, wait_s, time_left)
-        return True
+                found = await self._turn(entry, await place.wait(wait_s), time_left)
+        finally:
+            place.leave()
+        return found
 
     async def _take_place(self, entry: _Entry) -> list[bytes]:
         """Join the queue, and keep the entry alive; return the reply of the step join()."""

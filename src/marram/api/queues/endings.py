@@ -18,11 +18,12 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakValueDictionary
 
 from marram.api.queues.deliveries import Terms
 from marram.api.recipes.coroutines import POLL_S, countdown, done, pause
+from marram.api.recipes.sleepers import Sleeper
 from marram.commands.queue_steps import LOOK_UP
 from marram.commands.steps import Wait
 from marram.errors import LogGone, Unsupported
@@ -31,9 +32,6 @@ from marram.foundation.coding.position import Position
 from marram.foundation.coding.queue_keys import key_to_wake
 from marram.foundation.env.forks import fork_count
 from marram.foundation.env.skipping import sleep_limit_s
-
-if TYPE_CHECKING:
-    import asyncio
 
 _feeds: Final[WeakValueDictionary[tuple[object, ...], _SharedFeed]] = WeakValueDictionary()
 """The feed for each process, event loop, handle and queue, for as long as a caller waits on it."""
@@ -61,41 +59,16 @@ async def wait_for_end(terms: Terms, id_: bytes, wait_s: float) -> list[bytes]:
         feed.leave(waiter)
 
 
-class _Waiter:
+class _Waiter(Sleeper):
     """A caller that waits for a job.
 
     key: the key of the job's value. is_due: the caller must look its job up again.
     """
 
     def __init__(self, key: bytes, is_async: bool) -> None:
+        super().__init__(is_async)
         self.key = key
         self.is_due = False
-        self.loop: asyncio.AbstractEventLoop | None = None
-        self._woken: threading.Event | asyncio.Event
-        if is_async:
-            from asyncio import Event, get_running_loop
-
-            self.loop, self._woken = get_running_loop(), Event()
-        else:
-            self._woken = threading.Event()
-
-    def wake(self) -> None:
-        """End the waiter's sleep. If it is not sleeping, its next sleep returns at once."""
-        # The waiter's event loop may be closed already.
-        with suppress(RuntimeError):
-            self._woken.set()
-
-    async def sleep(self, seconds: float) -> None:
-        """Sleep until wake(), for so long at most."""
-        if isinstance(self._woken, threading.Event):
-            self._woken.wait(seconds)
-        else:
-            from asyncio import timeout
-
-            with suppress(TimeoutError):
-                async with timeout(seconds):
-                    await self._woken.wait()
-        self._woken.clear()
 
 
 class _SharedFeed:

@@ -12,6 +12,7 @@ lets threads run them without an event loop.
     stepping.py     runs a step of a lock or a queue, next to the store or in a transaction
     leases.py       keeps a key with a TTL alive while its owner lives
     clean_ups.py    gives jobs, locks and claims back in spite of further cancellations
+    sleepers.py     a waiter that another thread or task wakes
     passing.py      the errors of a store that pass by themselves
 
 Opening a store imports at most retry.py, coroutines.py and leases.py.
