@@ -145,6 +145,10 @@ def test_a_throttle_spaces_calls_once_its_bucket_is_empty(cache: Cache, clock: C
     start_s = clock.now_s
     call = throttle(cache, 2, 1, sleep_func=sleep)(lambda: clock.now_s - start_s)
     assert [call() for _ in range(4)] == [0, 0, 0.5, 1]
+    # Another process that starts does not refill the bucket.
+    assert throttle(cache, 2, 1, sleep_func=sleep)(call.__wrapped__)() == 1.5
+    # A clock that has started over, as time.monotonic() does at a boot, stops no call.
+    assert throttle(cache, 2, 1, time_func=lambda: 0, sleep_func=pytest.fail)(call.__wrapped__)()
 
 
 def test_a_result_is_recomputed_shortly_before_it_expires(

@@ -176,14 +176,16 @@ def throttle(
 
     def decorate(function: Any) -> Any:
         bucket = _Recipe(cache, full_name(function) if name is None else name, expire, tag)
-        bucket._set((time_func(), count))
+        # Keep a bucket that exists, or each process that starts would refill it.
+        cache.add(bucket._key, (time_func(), count), expire, tag=tag, retry=True)
 
         def take_token() -> float:
             """Take a token and return 0, or return the seconds until a token is available."""
             with cache.transact(retry=True):
                 now_s = time_func()
                 filled_s, tokens = bucket._get((now_s, count))
-                tokens = min(max(count, 1), tokens + (now_s - filled_s) * rate)
+                # The clock may have started over, as time.monotonic() does at a boot.
+                tokens = min(max(count, 1), tokens + abs(now_s - filled_s) * rate)
                 if tokens < 1:
                     return float((1 - tokens) / rate)
                 bucket._set((now_s, tokens - 1))
