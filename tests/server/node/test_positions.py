@@ -13,7 +13,7 @@ from marram.errors import Error, LogGone
 from marram.foundation.coding.event import read_places, without_marks
 from marram.foundation.coding.position import PartPosition, Positions
 from marram.foundation.protocol.replies import ErrorReply
-from tests.server.node.harness import Client
+from tests.server.node.harness import PENDING, Client
 from tests.server.node.replicas import Net
 from tests.server.node.test_shards import move, shard
 
@@ -108,6 +108,19 @@ def test_a_marked_cursor_resumes_only_in_its_own_store(net: Net) -> None:
     for cursor in first, second:
         assert theirs.error("CHANGES", cursor, "MARKED").startswith("LOGGONE "), cursor
     assert theirs("CHANGES", without_marks(first.decode()))[1][3] == b"again"
+
+
+def test_a_leader_waits_for_no_position_that_it_has_not_written(net: Net) -> None:
+    """Such a position is of another store, as after the cluster was founded again."""
+    leader, follower = net.world("a", cluster="new"), net.world("f", cluster="a")
+    net.advance(3000)
+    for epoch in leader.store.epoch, leader.store.epoch + 1:
+        ahead = f"{epoch}-1000"
+        assert leader.client().error("CHANGES", ahead).startswith("LOGGONE ")
+        assert leader.client()("CHANGES", ahead, "SNAPSHOT")[1][1] == b"delete_range"
+        client = follower.client()
+        client("READONLY")
+        assert client("CHANGES", ahead, "BLOCK", 0) is PENDING
 
 
 def test_a_node_gives_no_names_until_it_has_met_every_member(net: Net) -> None:

@@ -10,6 +10,7 @@ from marram.errors import LogGone
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.protocol.replies import OK
 from marram.server.raft.recover import recover
+from tests.server.node.harness import PENDING
 from tests.server.node.lives import vanish
 from tests.server.node.replicas import Net
 from tests.server.node.test_lost_shards import VOTE_MS, backup_of, bring_back, give_up
@@ -201,3 +202,46 @@ def test_a_feed_ends_if_its_slots_have_passed_through_two_removed_shards(net: Ne
     net.advance(5000)
     with pytest.raises(LogGone, match="removed"):
         Watcher(net, "d", watcher.position).read()
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+def test_a_feed_ends_if_it_has_never_read_a_shard_that_was_removed(net: Net, is_open: bool) -> None:
+    """Only the removed shard's feed would have led to the shard that has the slot now."""
+    watcher = Watcher(net, "a")
+    watcher.read()
+    for name in "cd":
+        net.world(name, cluster="new", beside="a")
+        net.advance(5000)
+        move_and_write(net, name)
+    assert net.worlds["a"].client()("CLUSTER", "REMOVE", shard(net, "c").shard_id.hex()) == OK
+    net.advance(5000)
+    with pytest.raises(LogGone):
+        (watcher if is_open else Watcher(net, "a", watcher.position)).read()
+
+
+def test_a_position_without_a_shard_resumes_only_before_that_shard_got_slots(net: Net) -> None:
+    """A reply has a bare position while some member may be of the previous release."""
+    store = net.worlds["a"].store
+    before = str(store.position)
+    move_and_write(net, "b")
+    assert counts(Watcher(net, "a", before)) == [1]
+    with pytest.raises(LogGone, match="lacks the shard"):
+        Watcher(net, "a", str(store.position)).read()
+    copier = Watcher(net, "a", str(store.position), copies=True)
+    copier.read()
+    assert [event.key for event in copier.events] == [b"", b"k"]
+
+
+def test_a_removed_shard_lets_no_stored_user_in(net: Net) -> None:
+    """It would never learn of that user's deletion, and its log can still be read."""
+    admin = net.worlds["a"].client()
+    admin("ACL", "SETUSER", "eve", "on", ">pw", "~*", "+@all")
+    net.advance(500)
+    assert net.worlds["b"].client()("AUTH", "eve", "pw") == OK
+    remove_b(net)
+    net.advance(2000)
+    client = net.worlds["b"].client()
+    assert client("AUTH", "eve", "pw") is PENDING
+    net.advance(500)
+    assert client.result().code == "CLUSTERDOWN"
+    assert net.worlds["b"].client()("AUTH", "default", "any") == OK

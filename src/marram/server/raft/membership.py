@@ -200,6 +200,7 @@ class Membership(MemberState):
             )
         self.replication.node.users.are_awaited = self._awaits_users
         self.replication.node.users.are_restored = lambda: self.shard.is_recovering
+        self.replication.node.users.are_abandoned = lambda: bool(self.shard.moves.ended_by)
         self.replication.node.channels.tell_others = self.broadcast.publish
         self.replication.node.shard_channels.tell_others = self.broadcast.publish_here
         self.replication.intake.on_moves = self._load_slots

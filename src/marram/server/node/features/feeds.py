@@ -331,7 +331,8 @@ class Feeds:
         """Whether there is no point in waiting for a position.
 
         Either it is committed here, or it never will be: this server has not written that far, and
-        it is a standalone primary, or its history has reached a later epoch.
+        it is a primary or a leader, or its history has reached a later epoch. A leader that was
+        deposed unawares does not send its reply, because no majority confirms it.
         """
         store = self._node.store
         # At a replica, use the epoch of the newest batch: a replica learns of a new epoch before it
@@ -341,7 +342,7 @@ class Feeds:
             return True
         if position.sequence > store.last and position.epoch < epoch:
             return True
-        follows = store.read_only or self._node.is_member
+        follows = store.read_only or (self._node.is_member and self._node.router.redirects_clients)
         return not follows and (position.epoch > store.epoch or position.sequence > store.last)
 
     def _await(self, session: Session, request: ChangesRequest) -> Answer:

@@ -152,6 +152,8 @@ class Users:
         """Whether this shard still waits for the other shards' users."""
         self.are_restored: Callable[[], bool] = lambda: False
         """Whether this shard has gone back in time, so that it may have users that were deleted."""
+        self.are_abandoned: Callable[[], bool] = lambda: False
+        """Whether this shard was removed or replaced, so that no change of a user reaches it."""
         self.are_current: bool = True
         """See Definitions."""
         self.load()
@@ -189,14 +191,15 @@ class Users:
         return name.decode("utf-8", "surrogateescape") in self._by_name
 
     def may_be_outdated(self, name: bytes) -> bool:
-        """Whether this node may be missing a change of this user, because it is catching up."""
+        """Whether this node may be missing a change of this user."""
         node, is_copied = self._node, not self._path and name != DEFAULT.encode()
         is_behind = node.clients.is_loading or node.role.is_catching_up or self.are_awaited()
-        return is_copied and is_behind
+        return is_copied and (is_behind or self.are_abandoned())
 
     def may_be_deleted(self, name: bytes) -> bool:
-        """Whether this user must not log in yet, because the cluster may have deleted it."""
-        return self.are_restored() and self.are_awaited() and self.may_be_outdated(name)
+        """Whether this user must not log in, because the cluster may have deleted it."""
+        is_in_doubt = self.are_abandoned() or (self.are_restored() and self.are_awaited())
+        return is_in_doubt and self.may_be_outdated(name)
 
     def load(self) -> None:
         """Reload from the file or the store. Raises InvalidArgument, and changes nothing."""
