@@ -505,6 +505,49 @@ def test_a_position_of_one_shard_resumes_no_watch(spread: Nodes) -> None:
                 assert [each[0] for each in islice(events, 2)] == ["part", "part"]
 
 
+def test_an_event_from_before_the_first_move_resumes_at_every_node(spread: Nodes) -> None:
+    mark = spread[0].server.store.history.mark(1)
+    after = f"{mark.epoch}-1~{str(mark)[-8:]}"
+    with Web(spread[0]) as web:
+        assert web.put("early", b"v").status == 200
+    for node, protocol in product(spread, PROTOCOLS):
+        with watch(node, protocol, "early", after) as events:
+            assert next(events)[:2] == ("early", "v")
+
+
+def test_a_forbidden_watch_is_refused_before_it_begins(pair: Nodes, spread: Nodes) -> None:
+    for leader in pair[0], spread[0]:
+        assert ask(leader, "ACL SETUSER narrow on >pw ~own:* +@read") == OK
+    for node, query in product((*pair, *spread), ("", "?snapshot=true")):
+        until(lambda at=node: at.server.node.users.get("narrow"), "the user")
+        with closing(node.connect_http(DEADLINE_S)) as connection:
+            connection.request("GET", f"/v1/watch{query}", headers=login("narrow", "pw"))
+            assert connection.getresponse().status == 403
+
+
+def test_one_shard_does_not_answer_for_all_keys(spread: Nodes) -> None:
+    name = name_on(spread[1])
+    with Web(spread[0]) as web:
+        assert web.put(name, b"v").status == 200
+        shards = [each["id"] for each in web.ask("GET", "/v1/shards").body["shards"]]
+        is_empty = {"command": ["SCANRANGE", name, f"{name}\0"], "reply": []}
+        for body in (
+            {"command": ["dbsize"]},
+            {"commands": [["PING"], ["FLUSHALL"]]},
+            {"checks": [is_empty], "commands": [["PING"]]},
+        ):
+            assert web.ask("POST", "/v1/command", body).code == "bad_request"
+        keys = {"command": ["KEYS", name]}
+        found = [web.ask("POST", f"/v1/shards/{each}/command", keys).body for each in shards]
+        assert found == [{"reply": []}, {"reply": [name]}]
+        tag = f"{{{name_on(spread[0])}}}"
+        tagged = {"command": ["SCANRANGE", f"{tag}a", f"{tag}b"]}
+        assert web.ask("POST", "/v1/command", tagged).body == {"reply": []}
+        assert web.ask("GET", f"/v1/queues?name={name}").code == "not_leader"
+        assert web.ask("GET", f"/v1/queues?name={tag[1:-1]}").status == 200
+        assert web.ask("GET", f"/v1/shards/{shards[0]}/queues?name={name}").status == 200
+
+
 def test_a_shard_that_is_down_fails_its_own_keys_and_whole_ranges(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

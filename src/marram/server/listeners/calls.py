@@ -203,6 +203,13 @@ class Call:
             return await self.forward(commands, key, reply)
         return replies
 
+    async def check_permission(self, args: list[bytes]) -> None:
+        """Raise Refused, and record that in ACL LOG, unless the user may run this command."""
+        entry = self._node.find(args)
+        if entry is not None and self._session.user.denies(entry.command, args):
+            (denial,) = await self.execute(args)
+            raise refused_by(denial)
+
     # -- forwarding --------------------------------------------------------------------------------
 
     def redirection(self, args: list[bytes], key: bytes = b"") -> ErrorReply | None:

@@ -75,7 +75,11 @@ async def read_changes(
     Raises Refused.
     """
     shard = calls.shard
-    if after and read_position(after, "after").bare and shard and not shard.resumes_bare:
+    # The first request of a feed need not name its keys, so check the permission for them here.
+    await call.check_permission([b"CHANGES", b"", b"PREFIX", prefix])
+    bare = read_position(after, "after").bare if after else None
+    # A position without a mark may be a reply's, of any shard.
+    if bare and not bare.mark and shard and not shard.resumes_bare:
         if not snapshot:
             raise Refused(410, "log_gone", "the position names no shard: begin with a snapshot")
         after = ""

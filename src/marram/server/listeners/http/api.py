@@ -40,6 +40,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+ONE_SHARD: Final = "X-One-Shard"
+"""The relay and the web console send this header: they want only this shard's keys."""
+
 # Larger bodies are parsed one at a time, because each needs twice its size meanwhile.
 _LARGE_BODY_BYTES: Final = knob("http.api.large_body_bytes", 1 << 20)
 
@@ -163,6 +166,10 @@ class Api:
             (reply,) = await call.execute(list(args), key=key)
         await self.calls.wait_committed(call, reply)
         return reply, call
+
+    def lacks_keys(self, request: Request, slot: int | None) -> bool:
+        """Whether other shards have keys that a request is about. slot: theirs, if they have one."""
+        return not self.calls.has_range(slot) and request.header(ONE_SHARD.lower()) is None
 
     def position_header(self, call: Call) -> dict[str, str]:
         """Return the response header that says where a write is in the commit order."""

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 
 from starlette.responses import Response
 
+from marram.foundation.coding.slots import slot_of_range
 from marram.foundation.protocol.replies import NULL_ARRAY, Reply
 from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.http.api import Api, Request
@@ -32,6 +33,7 @@ T = TypeVar("T")
 routes: Final = Routes()
 
 _STREAMING: Final = {b"subscribe", b"psubscribe", b"ssubscribe", b"monitor", b"sync", b"psync"}
+_OF_ALL_KEYS: Final = frozenset(b"scan scanrange keys randomkey dbsize flushdb flushall".split())
 _ENDS_TRANSACTION: Final = {b"exec", b"discard", b"reset", b"quit"}
 # SORT_RO's BY and GET, and any script, can read more keys than the command names.
 _READS_UNNAMED_KEYS: Final = {b"sort_ro", b"eval_ro", b"evalsha_ro", b"fcall_ro"}
@@ -94,6 +96,11 @@ async def _post_command(api: Api, request: Request) -> Response:
         if args[0].lower() in _STREAMING:
             name = args[0].decode().upper()
             raise bad_request(f"{name} streams its replies: use GET /v1/watch, or Redis's protocol")
+        if args[0].lower() in _OF_ALL_KEYS and api.lacks_keys(request, _slot_of_scan(args)):
+            raise bad_request(
+                f"{args[0].decode().upper()} would miss the keys of other shards: use GET /v1/kv, "
+                "or send it to POST /v1/shards/{shard}/command for each shard of GET /v1/shards"
+            )
     call = api.open(request)
     try:
         with call:
@@ -114,6 +121,12 @@ async def _post_command(api: Api, request: Request) -> Response:
     name, reply = ("reply", replies[0]) if body.is_one else ("replies", replies)
     members = {name: await in_turns(json_of(reply, calls.refusal_of))}
     return JsonResponse(members, headers=api.position_header(call))
+
+
+def _slot_of_scan(args: list[bytes]) -> int | None:
+    """Return the slot of a SCANRANGE whose keys share a {tag}; otherwise None."""
+    is_range = args[0].lower() == b"scanrange" and len(args) > 2
+    return slot_of_range(b"", args[1], args[2] or None) if is_range else None
 
 
 async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Reply]:

@@ -28,6 +28,7 @@ from marram.commands.queue_figures import STATES, Figures, Ranges
 from marram.commands.steps import Row, end_of
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.queue_keys import QUEUES, name_of, root_of
+from marram.foundation.coding.slots import slot_of
 from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.query import read_query
@@ -99,6 +100,9 @@ RESPONSES: Final = {200: ("The queues.", NamedSchema("Queues", _ANSWER))}
 )
 async def _get_queues(api: Api, request: Request) -> Response:
     name, state, after = _read_choice(request)
+    if name is not None and api.lacks_keys(request, slot_of(root_of(name))):
+        message = "another shard has this queue: ask GET /v1/shards/{shard}/queues for each shard"
+        raise Refused(421, "not_leader", message)
     async with _snapshot(api, request) as snapshot:
         names = await snapshot.names(_QUEUES_MAX + 1) if name is None else [name]
         queues = await snapshot.figures(names[:_QUEUES_MAX])

@@ -25,7 +25,7 @@ from starlette.responses import Response
 
 from marram.foundation.env.host_port import split_address
 from marram.server.listeners.http import queues
-from marram.server.listeners.http.api import Api, Request
+from marram.server.listeners.http.api import ONE_SHARD, Api, Request
 from marram.server.listeners.http.command import BODY, RESPONSES, until_disconnect
 from marram.server.listeners.http.json_pieces import JsonText, Piece
 from marram.server.listeners.http.listener import TLS
@@ -208,7 +208,7 @@ async def _relay(
 
 def _head(line: str, address: str, headers: list[tuple[bytes, bytes]], size_bytes: int) -> bytes:
     start = (
-        f"{line} HTTP/1.1\r\nHost: {address}\r\n"
+        f"{line} HTTP/1.1\r\nHost: {address}\r\n{ONE_SHARD}: 1\r\n"
         f"Content-Type: {JSON}\r\nContent-Length: {size_bytes}\r\n"
     )
     return start.encode() + b"".join(b"%b: %b\r\n" % pair for pair in headers) + b"\r\n"
