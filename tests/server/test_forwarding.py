@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import json
 import sys
@@ -16,6 +17,7 @@ from urllib.parse import urlencode
 import pytest
 
 import marram
+from marram.api.client.aio_connection import Stream
 from marram.api.client.router import Router
 from marram.foundation.coding.event import without_marks
 from marram.foundation.coding.slots import SLOTS
@@ -362,6 +364,27 @@ def test_forwarded_connections_fit_into_the_limit_of_open_files(
     forwarded = forwarded_max(node.maxclients)
     assert alone.maxclients - 2 <= node.maxclients + forwarded <= alone.maxclients
     assert process._descriptors_for_store(node) == process._descriptors_for_store(alone) + forwarded
+
+
+def test_watches_reconnect_in_separate_turns_of_the_loop(
+    pair: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader, follower = pair
+    connect, in_turn, counts = Stream.connect, [], []
+
+    def counting(target: Any, *args: Any, **options: Any) -> Any:
+        in_turn.append(target)
+        counts.append(len(in_turn))
+        asyncio.get_running_loop().call_soon(in_turn.clear)
+        return connect(target, *args, **options)
+
+    with ExitStack() as stack:
+        feeds = [stack.enter_context(watch(follower, "http", "herd")) for _ in range(10)]
+        monkeypatch.setattr(Stream, "connect", counting)
+        follower.call(lambda at: [stream.close() for stream in at._forwarder._streams])
+        assert ask(leader, "SET herd v") == OK
+        assert [next(feed)[:2] for feed in feeds] == [("herd", "v")] * 10
+    assert (len(counts) >= 10, max(counts)) == (True, 1)
 
 
 def test_watches_beyond_the_limit_are_refused_and_writes_wait(pair: Nodes) -> None:

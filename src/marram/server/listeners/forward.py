@@ -12,6 +12,8 @@ shards' feeds. This is the only module of the server that imports it.
 * All clients together have at most forwarded_max() connections. At that limit idle ones are closed,
   and a request that still finds none waits, and is then refused. Watches keep their connections,
   so they may take only three quarters.
+* Watches connect one after the other. After a failover all of them reconnect, and so many
+  handshakes in one turn of the loop would hold up requests and heartbeats for seconds.
 
 Not here: whether a request is forwarded (calls.py), and the leader's side (control/forwarded.py).
 Threading: the event loop's thread. The client starts threads of its own to look for leaders.
@@ -23,6 +25,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial
 from itertools import chain
 from typing import Any, Final
@@ -58,10 +61,14 @@ _TIMEOUT_S: Final = 10.0
 # The connections of an unused login are closed after this time, and its password is forgotten.
 _IDLE_S: Final = 60
 _POLL_S: Final = 0.01
+_FEED_PAUSE_S: Final = 0.001
 _FULL: Final = (
     "this node forwards as much as it may; nothing was changed. Try again, ask another node, or "
     "raise --maxclients"
 )
+
+# The task of a feed sets this, and the client's tasks inherit it.
+_IS_FEED: Final = ContextVar("is_feed", default=False)
 
 Login = tuple[str, bytes]
 """A user's name and password."""
@@ -108,6 +115,7 @@ class Forwarder:
         self._streams: set[Stream] = set()  # some may have closed since the last count
         self._connecting = 0
         self._first_in_line = asyncio.Lock()
+        self._first_feed = asyncio.Lock()
         self._feeds: set[AsyncRemoteSource] = set()
 
     def open(self, login: Login) -> Forwarding:
@@ -172,6 +180,11 @@ class Forwarder:
         route: Route | None = None,
     ) -> Stream:
         """Stream.connect(), once the limit allows another connection. Also raises Refused."""
+        if route is not None and _IS_FEED.get():
+            async with self._first_feed:
+                await asyncio.sleep(_FEED_PAUSE_S)
+            # Another feed may have found a new leader meanwhile.
+            target = route.target
         try:
             async with asyncio.timeout(timeout_s), self._first_in_line:
                 while not self._make_room():
@@ -320,6 +333,7 @@ class Forwarding:
 
         short_bytes, make_room: see ReplyLimit.
         """
+        _IS_FEED.set(True)
         client, limit = self._client, ReplyLimit(short_bytes, make_room)
         with self._refusing():
             places = places_of(after, copies=snapshot)
@@ -333,6 +347,7 @@ class Forwarding:
     async def read_feed(self, wait_s: float) -> tuple[str, list[Event]]:
         """Return the feed's next events, if any come in time, after the position behind them."""
         assert self._feed is not None
+        _IS_FEED.set(True)
         with self._refusing():
             events = await self._feed.more(wait_s)
             return self._feed.position, events
