@@ -168,7 +168,7 @@ class Api:
         return reply, call
 
     def lacks_keys(self, request: Request, slot: int | None) -> bool:
-        """Whether other shards have keys that a request is about. slot: theirs, if they have one."""
+        """Whether other shards have keys that a request needs. slot: theirs, if they share one."""
         return not self.calls.has_range(slot) and request.header(ONE_SHARD.lower()) is None
 
     def position_header(self, call: Call) -> dict[str, str]:
