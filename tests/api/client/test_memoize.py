@@ -63,7 +63,7 @@ def test_forget_deletes_the_results_of_other_code_and_of_the_last_release(db):
     """Processes differ in their code during a deployment, and always in a global such as a role."""
 
     def price(track_code=True, code="ROLE", role="web"):
-        function = eval(f"lambda article, count=1: {code}", {"ROLE": role})  # noqa: S307
+        function = eval(f"lambda article, by=dict(b=1, a=2): {code}", {"ROLE": role})  # noqa: S307
         return memoized(db, function, track_code=track_code)
 
     prices = [price(), price(role="worker"), price(code="ROLE * 2"), price(track_code=False)]

@@ -423,6 +423,14 @@ def test_a_call_that_reads_before_it_writes_reads_at_the_primary(pair, stale_fir
         assert (primary.hash(b"h"), primary.set(b"s")) == ({}, {b"b"})
         primary.keyspace(1)[b"k"] = b"v"
         assert call(lambda db: db.keyspace(1).popitem()) == (b"k", b"v")
+        assert [primary.memoize()(abs)(number) for number in (1, 2)] == [1, 2]
+        assert call(lambda db: db.memoize()(abs).forget(1)) is True
+        assert call(lambda db: db.memoize()(abs).forget_all()) == 1
+
+
+def test_forget_at_a_replica_that_lacks_the_result_is_refused(pair: Pair) -> None:
+    with marram.connect(url(pair[1])) as db, pytest.raises(marram.NotLeader):
+        db.memoize()(abs).forget(1)
 
 
 def test_a_dict_that_is_cleared_key_by_key_is_not_taken_for_empty_at_a_replica(

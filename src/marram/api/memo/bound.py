@@ -372,7 +372,7 @@ class BoundForms(Forms):
 
     def of_own(self, bound: list[Bound]) -> list[list[Form]]:
         """Return ["", name, form] for each of the function's own bound values."""
-        self._own_cells = [each.cell for each in bound]
+        self._own_cells += [each.cell for each in bound]
         return [self._variable(each, each.name) for each in bound]
 
     def spare_state(self, checks: Checks) -> set[str]:

@@ -211,14 +211,15 @@ class Identity:
             counted = (name for name in defaults if name not in terms.ignore)
             bound += [bound_default(name, defaults[name], keyless) for name in counted]
         forms = BoundForms(memo.ignored, layers, checks)
-        own = forms.of_own(bound)
-        items: list[Form] = [each for each in own[:untracked] if each[-1] != NOTHING]
+        own = forms.of_own(bound[:untracked])
+        items: list[Form] = [each for each in own if each[-1] != NOTHING]
+        if forms.orders:
+            items.append(["", [*forms.orders]])
+        own += forms.of_own(bound[len(own) :])
         state = forms.spare_state(checks)
         # By now the function may have put a client into its state, which must not be refused.
         forms.check(self._name, terms.ignore if is_first else terms.ignore | state)
-        if forms.orders:
-            items.append(["", forms.orders])
-        tracked = [json_of([*own]), *self.other_stores(forms.places)]
+        tracked = [json_of([*own, forms.orders]), *self.other_stores(forms.places)]
         return _BoundValues([*map(json_of, items)], tracked, [*forms.code.values()], checks)
 
 
