@@ -127,6 +127,22 @@ class StampedByAnnotation(BaseModel):
     created: Annotated[date, pydantic.AfterValidator(lambda _: Clock.today())] = DAY
 
 
+class StampedByOptionalAnnotation(BaseModel):
+    created: Annotated[date, pydantic.AfterValidator(lambda _: Clock.today())] | None = DAY
+
+
+class Today(pydantic.RootModel[date]):
+    @pydantic.model_validator(mode="after")
+    def set_day(self):
+        self.root = Clock.today()
+        return self
+
+
+class TodayByInitializer(pydantic.RootModel[date]):
+    def model_post_init(self, _):
+        self.root = Clock.today()
+
+
 class StampedGeneric(msgspec.Struct, Generic[T]):
     item: T | None = None
     created: date | None = None
@@ -136,6 +152,7 @@ class StampedGeneric(msgspec.Struct, Generic[T]):
 STAMPED = [
     *(Stamped, FrozenStamped, StampedLater, StampedStruct, StampedModel, StampedAndValidated),
     *(StampedByValidator, StampedByFieldValidator, StampedByAnnotation, StampedGeneric),
+    StampedByOptionalAnnotation,
 ]
 
 
@@ -352,6 +369,16 @@ def test_a_date_of_creation_outlasts_later_reads_scans_and_writes(kind):
         assert codec.encode(codec.decode(data)) == data
         many = getattr(codec, "decode_many", lambda _: [])
         assert {each.created for each in (codec.decode(data), *many([data]))} == {DAY}
+
+
+@for_each([Today, TodayByInitializer])
+def test_a_root_model_keeps_its_stored_day(kind):
+    Clock.day = DAY
+    holder = pydantic.create_model("Holder", day=(kind, ...))
+    values = {kind: kind(DAY), list[kind]: [kind(DAY)], holder: holder(day=kind(DAY))}
+    stored = {each: value_codec(each).encode(value) for each, value in values.items()}
+    Clock.day += timedelta(1)
+    assert {each: value_codec(each).decode(data) for each, data in stored.items()} == values
 
 
 def test_a_validator_that_reads_no_clock_still_corrects_and_guards_a_day():

@@ -20,7 +20,8 @@ from dataclasses import MISSING, fields, is_dataclass
 from datetime import date
 from functools import lru_cache, partial
 from importlib import import_module
-from typing import Any, Final, NamedTuple
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin
 
 from marram.api.codecs.declared import (
     classes_named,
@@ -32,7 +33,7 @@ from marram.api.codecs.declared import (
     state_fields,
     stored_fields,
 )
-from marram.api.codecs.places import has_place, parts_of, places_of, without_root
+from marram.api.codecs.places import has_place, parts_of, places_of
 from marram.foundation.env.alarms import ignoring
 from marram.foundation.native.json_text import loads
 
@@ -66,7 +67,9 @@ def restoring(kind: object, library_of: Callable[[Any], Library]) -> Library:
         return value
 
     def restore(value: object, written: Any, stored: Any) -> None:
-        value = without_root(value)
+        # The JSON of a root model is that of its only field.
+        if getattr(type(value), "__pydantic_root_model__", False):
+            written, stored = {"root": written}, {"root": stored}
         # The items of a set must not change, because their hashes would.
         if isinstance(value, Set):
             return
@@ -139,12 +142,22 @@ def _days_from_clock(kind: type, stored: tuple[str, ...]) -> dict[str, object]:
     """Return a class's fields of the type date, if its code may set them from the clock."""
     infos = getattr(kind, "__pydantic_fields__", {}).values()
     validators = [*_decorated(kind), *(each for info in infos for each in info.metadata)]
+    # pydantic leaves the metadata of `Annotated[date, ...] | None` in the annotation.
+    members = (each for info in infos for each in get_args(info.annotation))
+    validators += (each for member in members for each in get_args(member))
     functions = [getattr(each, "func", None) for each in validators]
     if not (initializer_of(kind) or names_clock(kind, functions)):
         return {}
     types, names = field_types(kind), set(stored) - fields_with_setter(kind)
     # Only a stored day decodes as `date`, so a validator still replaces a null or another format.
-    return {name: date for name in names if types.get(name) in (date, date | None)}
+    return {name: date for name in names if _is_day(types.get(name))}
+
+
+def _is_day(annotation: object) -> bool:
+    """Return whether a type is `date`, apart from None and Annotated."""
+    origin, args = get_origin(annotation), [a for a in get_args(annotation) if a is not NoneType]
+    is_wrapper = origin is Annotated or (origin in (Union, UnionType) and len(args) == 1)
+    return _is_day(args[0]) if is_wrapper else annotation is date
 
 
 def _decorated(kind: type) -> list[object]:
