@@ -46,16 +46,18 @@ class _Done:
 class AsyncWatch(BufferedWatch[AsyncSource]):
     """Like Watch, for `async for`. `await` and `async with` start it, and raise LogGone."""
 
-    __slots__ = ("_is_late", "_is_pending")
+    __slots__ = ("_is_late", "_is_pending", "_task")
 
     def __init__(self, source: AsyncSource, timeout_s: float | None, *, copies: bool) -> None:
         super().__init__(source, timeout_s, copies=copies)
         # While this is True, the watch will begin at whichever position the store has by then.
         self._is_pending = not (self._copies or self._position)
         self._is_late = False
+        self._task: object = None  # the caller of watch()
         if self._is_pending:
             try:
                 asyncio.get_running_loop().call_soon(self._note_late)
+                self._task = asyncio.current_task()
             except RuntimeError:
                 self._note_late()
 
@@ -73,7 +75,9 @@ class AsyncWatch(BufferedWatch[AsyncSource]):
         return self._next()
 
     def __await__(self) -> Generator[Any, Any, Self]:
-        self._is_pending = False
+        # gather() and wait_for() await a watch in a task of their own, which is always a turn late.
+        if asyncio.current_task() is not self._task:
+            self._is_pending = False
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Self:
