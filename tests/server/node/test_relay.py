@@ -91,7 +91,27 @@ def test_a_subscriber_that_may_have_missed_a_notification_is_disconnected(
         middle.client()("REPLICAOF", "NO", "ONE")
     primary.client()("SET", "k", "v")
     net.advance(16_000 if trouble == "cut off" else 1000)
-    assert [client.closed for client in clients] == [True, False] * 2
+    assert [client.closed for client in clients] == [True, trouble == "not reading"] * 2
+
+
+@pytest.mark.parametrize("prefix", ["", "S"])
+def test_a_subscriber_is_disconnected_if_its_message_is_dropped(
+    net: Net, prefix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(unsent, "UNSENT_BYTES_MAX", 1)
+    worlds = chain(net)
+    clients = [subscriber(world, f"{prefix}SUBSCRIBE", "c") for world in worlds]
+    for text in "123":
+        worlds[0].client()(f"{prefix}PUBLISH", "c", text)
+    net.advance(100)
+    assert [client.closed for client in clients] == [False, True, True]
+
+
+def test_a_dropped_message_is_still_reported_after_a_lesser_loss() -> None:
+    waiting = unsent.Unsent()
+    for position, message in enumerate((unsent.MISSED, unsent.DROPPED, unsent.MISSED)):
+        waiting.put(message, position)
+    assert (waiting.is_due(1), waiting.take(), waiting.is_due(2)) == (False, unsent.DROPPED, False)
 
 
 def test_a_client_that_has_subscribed_during_an_outage_is_disconnected_at_its_end(net: Net) -> None:
@@ -171,14 +191,27 @@ def test_a_replica_of_the_previous_release_is_sent_no_message(
     assert (texts(client), state(middle)) == ([], "STREAMING")
 
 
-def test_a_buckets_replica_refuses_subscribers(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_replicas_behind_a_bucket_refuse_subscribers(
+    net: Net, monkeypatch: pytest.MonkeyPatch
+) -> None:
     backups, primary = bucket_for(monkeypatch), net.world("a", options={"engine": "memory"})
+    primary.client()("SET", "k", "v")
+    net.advance(100)
     Uploader(primary.store, backups).upload()
     restore(backups, "/data", purpose=Purpose.FOLLOW)
-    client = net.world(
-        "b", of=URL, machine=backups.bucket.env, options={"engine": "memory"}
-    ).client()
-    for command in "SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE":
-        assert "subscribe at the primary" in client.error(command, "c")
-    client("SUBSCRIBE", "__redis__:invalidate")
-    assert client.session.channels
+    first = net.world("b", of=URL, machine=backups.bucket.env, options={"engine": "memory"})
+    worlds = [first, net.world("c", of="b"), net.world("d", of="c")]
+    early = subscriber(worlds[2], "SUBSCRIBE", "c")
+    net.advance(5000)
+    assert (state(worlds[2]), early.closed) == ("STREAMING", True)
+    for client in [world.client() for world in worlds]:
+        for command in "SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE":
+            assert "subscribe at the primary" in client.error(command, "c")
+        client("SUBSCRIBE", "__redis__:invalidate")
+        assert client.session.channels
+    first.client()("REPLICAOF", "NO", "ONE")
+    net.advance(5000)
+    client = subscriber(worlds[2], "SUBSCRIBE", "c")
+    first.client()("PUBLISH", "c", "m")
+    net.advance(100)
+    assert texts(client) == [b"m"]

@@ -124,7 +124,8 @@ class Waiting:
 class Missed:
     """The receiver may have missed keyspace notifications of another shard than its own.
 
-    is_for_all: so may the other members of its shard, and it passes this message on to them.
+    is_for_all: so may the other members of its shard, and it passes this message on to them. From
+    a replica's upstream, it means that the replica has missed messages of any channel.
     """
 
     is_for_all: bool

@@ -63,7 +63,7 @@ def _punsubscribe(context: Context, args: Args) -> Reply:
 
 def _check_gets_messages(context: Context) -> None:
     """Raise CommandError at a server that the primary's messages cannot reach."""
-    if context.node.replication.bucket_link is not None:
+    if context.node.replication.is_behind_bucket:
         raise CommandError(
             "READONLY this replica follows a bucket, and gets no messages: subscribe at the primary"
         )

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from marram.cluster.encoding import decode_hello, refusal_line
 from marram.cluster.replication.credentials import Secret
-from marram.cluster.replication.messages import Code, Refusal
+from marram.cluster.replication.messages import BUCKET_RUN_ID, Code, Refusal
 from marram.cluster.replication.primary import FeedOptions, Host, ReplicaFeed
 from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
@@ -79,7 +79,7 @@ def _refusal(role: Replication, known: int) -> Refusal | None:
 
 def _host(role: Replication) -> Host:
     primary = role.address
-    route: tuple[bytes, ...] = ()
+    route: tuple[bytes, ...] = () if role.bucket_link is None else (BUCKET_RUN_ID,)
     is_lone_primary = not (role.is_replica or role.node.is_member)
     if role.upstream_connection is not None:
         primary = " ".join(f"{name}={at}" for name, at in role.primary.items())

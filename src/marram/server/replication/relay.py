@@ -6,7 +6,8 @@ from before the message.
 
 Messages are not in the log. A replica misses those that are published while it has no link, or
 while too many wait for it. It then gets Missed, and disconnects its subscribers of keyspace
-notifications (P13).
+notifications (P13). If too many have waited, it disconnects all subscribers, as Redis does with one
+that reads too slowly.
 
 Not here: subscribers (node/pubsub.py); the nodes of a cluster, which get messages over their own
 connections (sharding/broadcast.py); the waiting messages (unsent.py).
@@ -22,6 +23,7 @@ from marram.server.node.pipeline import Pipeline
 from marram.server.node.pubsub import NOTIFICATION_PREFIX
 
 if TYPE_CHECKING:
+    from marram.cluster.raft.member_messages import Missed
     from marram.server.replication.replica_connection import ReplicaConnection
 
 
@@ -48,12 +50,14 @@ class Relay:
             if link.feed.node_id not in but:
                 link.relay(channel, message, position, is_sharded)
 
-    def missed(self) -> None:
-        """Disconnect the subscribers of keyspace notifications, here and at the replicas."""
-        for session in self._node.channels.subscribers(NOTIFICATION_PREFIX):
-            session.close()
+    def missed(self, missed: Missed) -> None:
+        """Disconnect the subscribers that may have missed a message, here and at the replicas."""
+        node, prefix = self._node, b"" if missed.is_for_all else NOTIFICATION_PREFIX
+        for channels in node.channels, node.shard_channels:
+            for session in channels.subscribers(prefix):
+                session.close()
         for link in self._links:
-            link.note_missed()
+            link.note_missed(missed)
 
     def _send_sharded(self, channel: bytes, message: bytes, position: int) -> None:
         self.send(channel, message, position, is_sharded=True)

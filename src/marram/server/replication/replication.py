@@ -301,6 +301,12 @@ class Replication:
         return self.levels.rules.need > 0 or (source is not None and source.min_acks > 0)
 
     @property
+    def is_behind_bucket(self) -> bool:
+        """Whether this server follows a bucket, directly or through other replicas."""
+        link = self.upstream_connection
+        return self.bucket_link is not None or (link is not None and link.leads_to_bucket)
+
+    @property
     def is_overdue(self) -> bool:
         """Whether a timed-out write is still uncommitted, which blocks all later writes too."""
         return self._store.committed < self._given_up
@@ -597,6 +603,8 @@ class Replication:
             # Our replicas know only the old route. They reconnect to check the new one for a cycle.
             self._route = upstream_connection.follower.route
             self._restart_links("another way to the primary")
+            if self.is_behind_bucket:
+                self.disconnect_subscribers()
         if self._store.group_commit.set_bound(sequence):
             self._committed_moved()
         if self._awaits_commit and sequence >= self._opened_at:

@@ -23,6 +23,8 @@ WINDOW_BYTES: Final = 256 << 10
 REPORT_BYTES: Final = WINDOW_BYTES // 4
 """A replica sends Delivered whenever it has handled this much."""
 MISSED: Final = Missed(is_for_all=False)
+DROPPED: Final = Missed(is_for_all=True)
+"""This stands for messages that had no room. It concerns the subscribers of all channels."""
 # A waiting message takes about this much memory besides its channel and its text.
 _MESSAGE_BYTES: Final = 200
 
@@ -39,12 +41,12 @@ class Unsent:
         self._size_bytes = 0
 
     def put(self, message: Published | Missed, position: int) -> None:
-        """Add a message that follows the log up to `position`, or Missed if there is no room."""
+        """Add a message that follows the log up to `position`, or DROPPED if there is no room."""
         waiting = self._waiting
-        if self._size_bytes >= UNSENT_BYTES_MAX:
-            message = MISSED
-        if message is MISSED and waiting and waiting[-1][1] is MISSED:
-            waiting[-1] = max(position, waiting[-1][0]), MISSED
+        if self._size_bytes >= UNSENT_BYTES_MAX and isinstance(message, Published):
+            message = DROPPED
+        if isinstance(message, Missed) and waiting and isinstance(last := waiting[-1][1], Missed):
+            waiting[-1] = max(position, waiting[-1][0]), last if last.is_for_all else message
         else:
             waiting.append((position, message))
             self._size_bytes += size_of(message)

@@ -77,7 +77,7 @@ class Broadcast:
 
     def disconnect_subscribers(self) -> None:
         """Disconnect the subscribers of keyspace notifications, which may have missed some."""
-        self._state.replication.relay.missed()
+        self._state.replication.relay.missed(Missed(is_for_all=False))
 
     def _relay(self, published: Published, position: int) -> None:
         """Send a message to those of this node's replicas that are no members."""
