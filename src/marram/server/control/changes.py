@@ -127,9 +127,12 @@ def _changes(context: Context, args: Args) -> Answer:
         _check_may_select(context)
     after, store = args[1], context.node.store
     if after == NOW:
+        # Like a snapshot, do not wait for a write that has timed out, even if it is the session's.
+        is_stuck = store.positions.stuck_writes() is not None
+        newest = store.committed if is_stuck else context.newest_position()
         # After a full sync, the log may begin at a position that is not known to be committed yet.
         # The cursor must not lie before that position.
-        newest = max(context.newest_position(), store.history.oldest)
+        newest = max(newest, store.history.oldest)
         context.depend_on(newest)
         known = store.history.mark(newest) if marks and mark is None else None
         return [FeedPosition(*store.position_at(newest), 0, str(known or "")).text.encode(), []]
