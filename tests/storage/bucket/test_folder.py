@@ -24,7 +24,7 @@ from marram.storage.bucket.choice import choose, verify_folder
 from marram.storage.bucket.folder import FolderBackup, archive_in
 from marram.storage.bucket.objects import DirectoryObjects
 from marram.storage.bucket.upkeep import recorded_retentions
-from marram.storage.bucket.uploader import Replaced
+from marram.storage.bucket.uploader import Replaced, Uploader
 from marram.storage.store import epochs, history
 from marram.storage.store.directory import make_directory
 from marram.storage.store.opening import open_store
@@ -86,6 +86,42 @@ def test_a_folder_restores_every_point_in_time_of_the_days_it_keeps(written: Wri
             assert written.restored(ROOT, RestorePoint(time_ms)) == written.states[sequence]
     with pytest.raises(InvalidArgument, match="no backup in /backups/archive holds 2023-11-1"):
         written.restored(ROOT, RestorePoint(min(written.times)))
+
+
+def test_a_replica_claims_no_time_whose_writes_it_has_yet_to_sync(written: Written) -> None:
+    backup(written.store, "/replica")
+    upload = Uploader.upload
+
+    def receive_and_upload(uploader: Uploader, **options: bool) -> None:
+        written.write(2)
+        with closing(written.store.history.tail(replica.last)) as tail:
+            for frame in tail.read(1 << 20):
+                replica.write_frame(frame)
+        upload(uploader, **options)
+
+    with another(written, "/replica") as replica:
+        replica.follow()
+        FolderBackup(replica, ROOT).run()
+        with patch.object(Uploader, "upload", receive_and_upload):
+            time_ms = FolderBackup(replica, ROOT).run().wall_ms
+    sequence = max(last for at_ms, last in written.times.items() if at_ms <= time_ms)
+    assert written.restored(ROOT, RestorePoint(time_ms)) == written.states[sequence]
+
+
+@on_memory
+@pytest.mark.parametrize("missing", ["version", "logfile.0"])
+def test_an_older_single_copy_is_not_passed_off_as_the_newest(
+    written: Written, missing: str
+) -> None:
+    make_directory(written.machine, ROOT)
+    for name in ("monday", "tuesday"):
+        written.write(1)
+        backup(written.store, f"{ROOT}/{name}")
+    written.machine.remove(f"{ROOT}/tuesday/{missing}")
+    with pytest.raises(Corruption, match="restore /backups/monday"):
+        choose(written.machine, ROOT, None)
+    run(written)
+    assert choose(written.machine, ROOT, None) == f"{ROOT}/archive"
 
 
 @pytest.mark.parametrize("has_links", [True, False])

@@ -242,15 +242,14 @@ def _check_newest(env: Env, path: str) -> End | None:
 
 
 def _check_none_later(root: str, best: Backup, unreadable: Sequence[str]) -> None:
-    """Raise Corruption if a periodic backup that cannot be read was begun after `best`."""
+    """Raise Corruption if a backup that cannot be read may have been begun after `best`."""
     begun_ms = best.stop_ms if best.series else best.start_ms
     begun = f"{datetime.fromtimestamp(begun_ms // 1000, UTC):%Y%m%dT%H%M%S}.{begun_ms % 1000:03d}Z"
     for name in unreadable:
-        if is_scheduled(name) and name > begun:
-            raise Corruption(
-                f"the newest backup cannot be read: for an earlier state, restore {best.path}",
-                f"{root}/{name}",
-            )
+        # A single copy has no date in its name, so it may be later than any other single copy.
+        if name > begun if is_scheduled(name) else not (best.series or is_scheduled(best.path)):
+            why = "perhaps the newest backup cannot be read"
+            raise Corruption(f"{why}: move it away, or restore {best.path}", f"{root}/{name}")
 
 
 def verify_folder(

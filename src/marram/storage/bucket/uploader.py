@@ -161,7 +161,12 @@ class Uploader:
         store.clock.look()
         # The time is read first, so that all writes acknowledged before it are committed.
         time_ms, term = store.covered_ms(), store.epoch
-        was_leading, committed, is_checked = self._is_leading(), store.committed, False
+        was_leading = self._is_leading()
+        if was_leading and store.clock.is_led:
+            # A replica has the writes before that time, but commits them later than its primary
+            # has acknowledged them (rule backups-vouch).
+            store.wait(store.last)
+        committed, is_checked = store.committed, False
         epoch = writer_epoch(store, committed)
         while was_leading and self._is_leading() and store.epoch == term:
             is_due = self.end is None or self._env.monotonic_ns() >= self._next_check_ns
