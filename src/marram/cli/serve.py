@@ -148,7 +148,8 @@ def serve(arguments: Sequence[str]) -> int:
         if not isinstance(config.resp_port, int) or not config.resp_port:
             return _refused("--processes needs a --resp-port to count from")
         if config.restore_from:
-            return _refused("--processes can't use --restore-from: `marram restore` each server")
+            way = "`marram restore` each server, and then `marram cluster recover` it"
+            return _refused(f"--processes can't use --restore-from: {way}")
         if os.environ.get("LISTEN_PID") == str(posix_env().pid()):
             return _refused("--processes can't use sockets from systemd: disable the .socket units")
         return _serve_local_cluster(config, config.resp_port, flags.processes, arguments)

@@ -180,10 +180,12 @@ def test_a_backup_that_was_copied_without_its_empty_folder_is_restored(written: 
 
 def test_restore_points_are_times_or_positions() -> None:
     assert parse_restore_point("3-1234") == RestorePoint(epoch=3, sequence=1234)
+    for text in ("3-1234~9f3a01bc", "3-1234~1-1234-9f3a01bc"):
+        assert parse_restore_point(text) == RestorePoint(epoch=3, sequence=1234)
     assert parse_restore_point("1234") == RestorePoint(sequence=1234)
     assert parse_restore_point("2023-11-14T23:13:20.5+01:00") == RestorePoint(1_700_000_000_500)
     assert parse_restore_point(time_text(1_700_000_000_123)) == RestorePoint(1_700_000_000_123)
-    for text in ("", "yesterday", "3-", "1969-01-01T00:00Z", "99999-01-01"):
+    for text in ("", "yesterday", "3-", "3-1234.1~9f3a01bc", "1969-01-01T00:00Z", "99999-01-01"):
         with pytest.raises(InvalidArgument, match="neither a time"):
             parse_restore_point(text)
 

@@ -59,7 +59,8 @@ from marram.storage.tools.verify import verify_files
 
 _logger = logging.getLogger("marram.backup")
 
-_POSITION = re.compile(r"(?:(\d{1,18})-)?(\d{1,18})\Z", re.ASCII)
+# The text of db.position and of an event's position ends with a checksum, which is ignored.
+_POSITION = re.compile(r"(?:(\d{1,18})-)?(\d{1,18})(?:~[-0-9a-f]+)?\Z", re.ASCII)
 
 NEWEST_STATE: Final = "Without --to you get the newest state"
 """The advice if `--to` is after a backup's end.
