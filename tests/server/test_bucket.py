@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import re
 import threading
 from contextlib import ExitStack
 from pathlib import Path
@@ -68,12 +69,16 @@ def figures(running: Running) -> dict[str, Any]:
     return running.call(lambda server: server.figures())
 
 
+def reasons(running: Running) -> set[str]:
+    return set(re.findall(r"problem\d+_reason:(\w+)", ask(running, b"INFO", b"problems").decode()))
+
+
 def wait_uploaded(running: Running) -> None:
     last = running.server.store.last
     until(lambda: figures(running)["backup"]["last_sequence"] >= last)
 
 
-def test_a_server_without_a_disk_goes_on_and_the_replaced_one_refuses_writes(
+def test_a_server_without_a_disk_goes_on_and_the_replaced_one_serves_nothing(
     tmp_path: Path,
 ) -> None:
     (tmp_path / "bucket").mkdir()
@@ -87,11 +92,17 @@ def test_a_server_without_a_disk_goes_on_and_the_replaced_one_refuses_writes(
         with serving(tmp_path / "new", **home) as new:
             assert ask(new, b"MGET", b"a", b"b") == [b"1", b"2"]
             until(lambda: "this server was replaced" in str(ask(old, b"SET", b"b", b"lost")))
-            assert ask(old, b"GET", b"a") == b"1" and figures(old)["backup"]["replaced"]
+            assert "MASTERDOWN this server was replaced" in str(ask(old, b"GET", b"a"))
+            assert figures(old)["backup"]["replaced"] and reasons(old) == {"replaced"}
             assert "was replaced" in old.call(lambda server: server.why_not_ready())
     with serving(tmp_path / "old", **home) as again:
         assert "READONLY this server was replaced" in str(ask(again, b"SET", b"c", b"3"))
+        assert "empty directory" in str(ask(again, b"GET", b"a"))
+        assert "was replaced" in again.call(lambda server: server.why_not_ready(for_reads=True))
+        # The refusal of reads must not make the backup forget that it was replaced.
+        assert again.server.node.upkeep.backups.continuous._is_leading()
     with serving(tmp_path / "old", backup_to=home["backup_to"]) as not_at_home:
+        assert reasons(not_at_home) == {"backup_fails"}
         assert ask(not_at_home, b"INCR", b"n") == 1 and figures(not_at_home)["backup"]["replaced"]
     with serving(tmp_path / "laptop", restore_from=home["backup_to"]) as laptop:
         assert ask(laptop, b"MGET", b"b", b"n") == [b"2", None]
@@ -348,6 +359,9 @@ def test_a_replica_with_another_engine_is_not_ready_once_it_stops_at_a_gap(
     with serving(tmp_path / "replica") as replica:
         why = until(lambda: replica.call(lambda server: server.why_not_ready(for_reads=True)))
         assert "does not continue" in why and "empty directory" in why
+        until(lambda: "MASTERDOWN" in str(ask(replica, b"GET", b"a")))
+        assert ask(replica, b"REPLICAOF", b"NO", b"ONE") == OK
+        assert ask(replica, b"GET", b"a") == b"1"
 
 
 @pytest.mark.parametrize("recovers", [True, False])

@@ -23,6 +23,7 @@ from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.objects import DirectoryObjects, locate
 from marram.storage.bucket.uploader import Uploader
 from tests.api.client.faces import visit
+from tests.machine import is_alive
 from tests.shared.crowd import owners
 from tests.shared.test_moves import is_here, shared
 from tests.shared.test_processes import PATIENCE_S, kill, owner_of, until
@@ -423,8 +424,14 @@ def test_a_store_that_another_machine_has_replaced_refuses_writes_at_each_owner(
         db.ping()
         assert is_refused()
         assert db.stats()["backup"]["replaced"]
+        with pytest.raises(marram.Error, match="was replaced"):
+            db.get(b"k")
+        owner = owner_of(data)
         with pytest.raises(marram.BackupFailed, match="taken over"):
             db.close()
+    until(lambda: not is_alive(owner))
+    with pytest.raises(marram.InvalidArgument, match="is outdated"):
+        shared(data, backup_to=url, restore_from=url, **OFTEN)
     assert restored(url) == {}
 
 

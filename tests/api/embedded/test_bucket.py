@@ -156,6 +156,10 @@ def test_a_program_that_was_replaced_refuses_writes(tmp_path: Path) -> None:
         until(lambda: old.stats()["read_only"])
         with pytest.raises(marram.ReadOnly, match="has taken over"):
             old[b"b"] = b"refused"
+    with pytest.raises(marram.InvalidArgument, match=r"has taken over.*move .*old away"):
+        marram.open(tmp_path / "old", **home)
+    with marram.open(tmp_path / "old") as old:
+        assert old[b"a"] == b"lost"
 
 
 @pytest.mark.usefixtures("bucket")

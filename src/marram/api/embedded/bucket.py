@@ -129,7 +129,7 @@ def _open_with_backup(path: str, options: Options, plan: BackupPlan, archive: Ar
         store.backup = backup
         # The backup now holds the log itself, so release the hold from the opening.
         store.history.unhold(HOLDER)
-        backup.start()
+        backup.start(must_be_current=plan.is_home)
     except BaseException:
         with suppress(BackupFailed):
             store.close()

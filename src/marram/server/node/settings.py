@@ -194,7 +194,7 @@ class Settings:
     restore_from: str = option(
         "", "if `dir` has no store, restore the newest state from this URL of `backup_to`; the "
         "start fails if the bucket does not answer, or has no backups. But if both name the same "
-        "URL, it may be empty: this server replaces the one that wrote there, and refuses writes "
+        "URL, it may be empty: this server replaces the one that wrote there, and refuses clients "
         "once it is replaced itself",
     )
     backup_key_file: str = option(

@@ -14,7 +14,7 @@ from typing import Final
 from marram.errors import OutOfMemory
 from marram.server.node.features.access_notes import of_access
 from marram.server.node.reports.problems import CatchingUp, Note, Problem
-from marram.server.replication.replication import Replication
+from marram.server.replication.replication import AT_GAP, IF_REPLACED, Replication
 from marram.server.replication.witnesses import CAUSE
 
 CHECK_LINKS: Final = (
@@ -57,7 +57,7 @@ def find_problems(replication: Replication, own: Iterable[Problem]) -> Iterator[
         yield stop
         return
     if (link := replication.bucket_link) is not None and link.trouble:
-        advice = "Start it again with an empty directory" if link.is_lost else "Check the bucket"
+        advice = AT_GAP if link.is_lost else "Check the bucket"
         reason = "bucket_gap" if link.is_lost else "upstream_down"
         yield Problem(reason, f"this replica does not follow: {link.trouble}", advice)
     if replication.is_replica and (lack := replication.node.upkeep.backups.lack()):
@@ -84,13 +84,13 @@ def of_server(
     for each in replication.expected.problems():
         yield each._replace(node=node_id)
     if replication.replaced:
-        advice = "Send its clients to the new server, then stop it"
-        yield Problem(
-            "replaced", f"this server was replaced: {replication.replaced}", advice, node_id
-        )
+        text = f"this server was replaced: {replication.replaced}"
+        yield Problem("replaced", text, IF_REPLACED, node_id)
     backup = replication.node.upkeep.backups.figures()
-    if (why := backup["last_error"]) and not backup.get("replaced"):
+    if (why := backup["last_error"]) and not replication.replaced:
         advice = "Repair the backups' disk, the keys or the network: it then catches up by itself"
+        if backup.get("replaced"):
+            advice = "If this server has the data that you want, give it a new --backup-to"
         yield Problem("backup_fails", f"the backup of {name} fails: {why}", advice, node_id)
 
 
@@ -156,7 +156,7 @@ def _of_primary(replication: Replication) -> Iterator[Problem]:
         yield Problem("deposed", text, advice)
         if replication.read_refusal:
             yield Problem("commit_unknown", replication.read_refusal, advice)
-    elif replication.read_refusal and not replication.may_be_new:
+    elif replication.read_refusal and not (replication.may_be_new or replication.replaced):
         yield Problem("commit_unknown", replication.read_refusal, advice)
     elif replication.write_refusal.startswith("NOREPLICAS"):
         yield Problem("too_few_replicas", replication.write_refusal, advice)

@@ -65,6 +65,11 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.server.node")
 
+AT_GAP: Final = "Start it again with an empty directory. If its data is the last copy, promote it"
+IF_REPLACED: Final = (
+    "Send its clients to the new server, then stop it. To serve the bucket's data here, start it "
+    "with an empty directory; to serve its own data, give it a new URL"
+)
 _CHANGING: Final = "READONLY the role of this server is being changed"
 _OLD_RUNS_MAX: Final = 1024
 
@@ -207,7 +212,7 @@ class Replication:
         """Whether this node leads, and the store's `committed` is final. Any thread may ask."""
         if self.witnesses.is_holding or self.serves_nothing:
             return False
-        is_unsure = self.read_refusal and not self.may_be_new
+        is_unsure = self.read_refusal and not (self.may_be_new or self.replaced)
         if self.is_replica or self.deposed_by or is_unsure:
             return False
         return not self.node.router.redirects_clients
@@ -514,9 +519,9 @@ class Replication:
                 self.node.disconnect(session)
 
     def note_replaced(self, why: str) -> None:
-        """Refuse writes because another server has taken over the store's bucket.
+        """Refuse reads and writes because another server has taken over the store's bucket.
 
-        why: the explanation; "" to accept writes again.
+        why: the explanation; "" to serve them again.
         """
         if why != self.replaced:
             self.replaced = why
@@ -741,6 +746,8 @@ class Replication:
                     "MASTERDOWN this replica does not know yet how much of its data is committed",
                     writes,
                 )
+            if (link := self.bucket_link) is not None and link.is_lost:
+                return f"MASTERDOWN this replica does not follow: {link.trouble}. {AT_GAP}", writes
             return "", writes
         reads = self._why_unconfirmed()
         if self.is_changing:
@@ -751,7 +758,8 @@ class Replication:
                 "REPLICAOF makes it follow the new primary"
             )
         if self.replaced:
-            return reads, f"READONLY this server was replaced: {self.replaced}"
+            why = f"this server was replaced: {self.replaced}"
+            return f"MASTERDOWN {why}. {IF_REPLACED}", f"READONLY {why}"
         need, have = self.levels.rules.need, self.levels.replicas
         if need > have and self.levels.rules.is_known:
             return reads, too_few(need, have)

@@ -114,6 +114,7 @@ class ContinuousBackup:
         # start() raises this error if the first attempt has found a wrong setting.
         self._refusal: Exception | None = None
         self._must_upload = True
+        self._must_be_current = False
         self._task: Task | None = None
         self._job: Task | None = None
         self._job_due_s = 0.0
@@ -131,13 +132,14 @@ class ContinuousBackup:
         self._copied_s = 0.0  # when a copy last uploaded a part
         self._round_began_s = math.inf  # inf between rounds
 
-    def start(self, *, must_upload: bool = True) -> None:
+    def start(self, *, must_upload: bool = True, must_be_current: bool = False) -> None:
         """Start uploading, and wait up to START_WAIT_S for the first attempt.
 
         With `must_upload`, raise InvalidArgument or UnsupportedFormat if that attempt finds a wrong
-        setting, such as a wrong key file. An unreachable bucket raises nothing.
+        setting, such as a wrong key file. With `must_be_current` too, also if another writer has
+        taken over the archive. An unreachable bucket raises nothing.
         """
-        self._must_upload = must_upload
+        self._must_upload, self._must_be_current = must_upload, must_be_current
         self._task = self._env.start("marram-backup", self._run)
         # Upload the last writes even if the program exits without closing its store.
         atexit.register(self.close, _EXIT_WAIT_S)
@@ -420,6 +422,12 @@ class ContinuousBackup:
         is_first = self._must_upload and not self._has_tried.is_set()
         if is_first and is_mistake and (not is_replaced or isinstance(error, OtherStore)):
             self._refusal = error
+        elif is_first and is_replaced and self._must_be_current:
+            directory = self._store.directory
+            self._refusal = InvalidArgument(
+                f"{directory} is outdated: {text}. To get the bucket's data, move {directory} "
+                "away. To use that directory's data, leave out restore_from and backup_to"
+            )
         elif is_replaced:
             self.replaced = text
             # The writer that has taken over has restored all of this store's uploaded batches.

@@ -7,7 +7,8 @@ the store's, such as one that a witness contradicts, makes no run.
 
 With --backup-to, a ContinuousBackup does all this instead, and is only started and watched here. If
 --restore-from is the same URL, the bucket is the store's home: the next server starts from what is
-there. So once another server has taken it over, this one refuses writes, which would be lost.
+there. So once another server has taken it over, this one refuses writes, which would be lost, and
+reads, which would be outdated.
 
 Only a leader uploads. So writes that the bucket lacks for long are a leader's problem, and on a
 replica only a note: its primary may back up to another place. A shard's followers report nothing.
@@ -64,7 +65,7 @@ class Leadership(Protocol):
         """Whether this node is in a cluster."""
 
     def note_replaced(self, why: str) -> None:
-        """Refuse writes because another server has taken over the bucket; "" to accept them."""
+        """Refuse clients because another server has taken over the bucket; "" to serve them."""
 
 
 def plan_of(settings: Settings, env: Env) -> BackupPlan | None:
@@ -93,8 +94,8 @@ class Backups:
         self.continuous: ContinuousBackup | None = None
         # The plan of the continuous backup, even if that backup could not start.
         self.plan: BackupPlan | None = None
-        # This is set only if the store is also restored from the bucket that it uploads to. Writes
-        # then stop when another server takes that bucket over.
+        # This is set only if the store is also restored from the bucket that it uploads to. Clients
+        # are then refused when another server takes that bucket over.
         self._replication: Leadership | None = None
         self._store = store
         self._env = env
@@ -151,7 +152,9 @@ class Backups:
         # Release the hold on the log from startup. The ContinuousBackup now has its own hold.
         self._store.history.unhold(HOLDER)
         self._replication = replication if plan.is_home else None
-        self.continuous.start(must_upload=must_upload)
+        # A server starts even if it was replaced, so that it can be told to follow its successor.
+        must_be_current = plan.is_home and of_programs is not None
+        self.continuous.start(must_upload=must_upload, must_be_current=must_be_current)
         self.tick()
 
     def report(self, error: str = "") -> bytes:
