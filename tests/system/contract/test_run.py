@@ -13,6 +13,7 @@ import pytest
 import marram
 from marram.api.recipes import once, retry
 from marram.api.recipes.coroutines import done, finished
+from marram.api.recipes.exclusive import _lines
 from tests.api.client.faces import Blocking
 from tests.beside import beside
 from tests.depth import deep
@@ -169,7 +170,7 @@ def test_a_commit_in_flight_cannot_land_after_the_repeated_function_has_raised(d
         in_flight.put(b"marram-once/{s}1", b"1")
         fail_commits(monkeypatch, (False, marram.OutcomeUnknown))
         with pytest.raises(marram.DoNotRetry):
-            db.run(sell, once="{s}1")
+            beside(db.run, sell, once="{s}1")
         with pytest.raises(marram.Conflict):
             in_flight.commit()
     assert (db.run(sale, once="{s}1"), sale.calls) == (1, 3)
@@ -260,6 +261,16 @@ def test_a_call_that_does_not_get_its_turn_writes_nothing_and_delays_no_later_on
     sale = Sale(db)
     db.run(hold, exclusive=True)
     assert db.run(sale, exclusive=True) == 1
+
+
+def test_only_one_exclusive_call_of_a_handle_keeps_other_writers_waiting(local, monkeypatch):
+    begun, begin = [], retry._begin_exclusive
+    monkeypatch.setattr(retry, "_begin_exclusive", lambda *args: begun.append(1) or begin(*args))
+    with ThreadPoolExecutor(3) as threads, local.transaction(exclusive=True):
+        calls = [threads.submit(local.run, Sale(local), exclusive=True) for _ in range(3)]
+        until(lambda: begun and (len(begun) == 3 or [*map(len, _lines.values())] == [3]))
+        assert len(begun) == 1
+    assert sorted(call.result() for call in calls) == [1, 2, 3]
 
 
 def test_an_exclusive_call_that_fails_gives_up_its_turn(db):

@@ -1,23 +1,22 @@
-"""How calls of run(exclusive=True) take turns where the store has no write lock.
+"""How calls of run(exclusive=True) take turns.
 
-Several shards, etcd and PostgreSQL have none, so these calls share an ordinary lock. It only spares
-them conflicts with each other: their commits are checked as always, so a lost lock does no harm.
+The calls of one handle wait in a line in their process, and only the first of them asks for the
+store's write lock. Otherwise any other writer would wait behind all of them, and raise Locked.
 
-The calls of one handle first wait in a line in their process, and only the first of them asks for
-the lock. On etcd, joining a lock's queue is itself a transaction on one key, in which many callers
-would starve each other.
+Several shards, etcd and PostgreSQL have no write lock, so there the first calls share an ordinary
+lock. It only spares them conflicts with each other: their commits are checked as always, so a lost
+lock does no harm.
 
 Threading: any thread or task. Each use of a line is one operation of a deque.
 """
 
 from __future__ import annotations
 
-import asyncio
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
 from marram.api.recipes.coroutines import AnyHandle, countdown, done
@@ -25,10 +24,17 @@ from marram.errors import Error, Locked
 from marram.foundation.arguments import Duration
 from marram.foundation.env.forks import fork_count
 
+if TYPE_CHECKING:
+    import asyncio
+
 T = TypeVar("T")
 
 _LOCK: Final = "marram-run"
 _LOCK_TTL_S: Final = 10.0
+_NO_TURN: Final = (
+    "other calls of run(exclusive=True) have had their turns for too long, and nothing was "
+    "written: make their functions faster"
+)
 
 _lines: Final[WeakValueDictionary[tuple[int, int], deque[asyncio.Event | threading.Event]]] = (
     WeakValueDictionary()
@@ -44,32 +50,16 @@ class Acquirable(Protocol):
     def release(self) -> Awaitable[None] | None: ...
 
 
-async def in_turn(
-    db: AnyHandle,
-    lock_of: Callable[[str, Duration], Acquirable],
-    work: Callable[[], Awaitable[T]],
-    timeout_s: float,
-) -> T:
-    """Await work() once the earlier calls have ended. Raises Locked. lock_of: db.lock."""
-    left_s, lock = countdown(timeout_s), lock_of(_LOCK, _LOCK_TTL_S)
+async def in_line(db: AnyHandle, work: Callable[[float], Awaitable[T]], timeout_s: float) -> T:
+    """Await work(the seconds left) once the handle's earlier calls have ended. Raises Locked."""
+    left_s = countdown(timeout_s)
     line = _lines.setdefault((fork_count(), id(db)), deque())
-    is_first = asyncio.Event() if db._is_async else threading.Event()
+    is_first = _event_for(db)
     try:
         line.append(is_first)
-        if not (
-            (line[0] is is_first or await _wait(is_first, timeout_s))
-            and await done(lock.acquire(timeout=max(left_s(), 0)))
-        ):
-            raise Locked(
-                f"other calls of run(exclusive=True) have had their turns for {timeout_s:g} "
-                "seconds, and nothing was written: make their functions faster"
-            )
-        try:
-            return await work()
-        finally:
-            # An error here would tell the caller that its commit has failed. The lock then expires.
-            with suppress(Error):
-                await done(lock.release())
+        if not (line[0] is is_first or await _wait(is_first, timeout_s)):
+            raise Locked(_NO_TURN)
+        return await work(max(left_s(), 0))
     finally:
         # The line may be empty now, and a signal handler may have raised before append().
         with suppress(IndexError, ValueError):
@@ -77,9 +67,36 @@ async def in_turn(
             line[0].set()
 
 
+async def with_lock(
+    lock_of: Callable[[str, Duration], Acquirable],
+    work: Callable[[], Awaitable[T]],
+    timeout_s: float,
+) -> T:
+    """Await work() under the lock that stands for the write lock. Raises Locked."""
+    lock = lock_of(_LOCK, _LOCK_TTL_S)
+    if not await done(lock.acquire(timeout=timeout_s)):
+        raise Locked(_NO_TURN)
+    try:
+        return await work()
+    finally:
+        # An error here would tell the caller that its commit has failed. The lock then expires.
+        with suppress(Error):
+            await done(lock.release())
+
+
+def _event_for(db: AnyHandle) -> asyncio.Event | threading.Event:
+    if not db._is_async:
+        return threading.Event()
+    import asyncio
+
+    return asyncio.Event()
+
+
 async def _wait(event: asyncio.Event | threading.Event, timeout_s: float) -> bool:
     if isinstance(event, threading.Event):
         return event.wait(timeout_s)
+    import asyncio
+
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             return await event.wait()

@@ -3,8 +3,8 @@
 The function's writes are committed once or not at all, but its other effects happen once per
 attempt. Only Conflict is retried here, because it guarantees that nothing was written.
 
-Not here: once=, which also retries after an OutcomeUnknown (once.py), and exclusive= for a store
-without a write lock (exclusive.py).
+Not here: once=, which also retries after an OutcomeUnknown (once.py), and the turns of exclusive=
+(exclusive.py).
 Threading: as the handle; run() runs on both kinds (coroutines.py).
 """
 
@@ -153,13 +153,14 @@ async def run(
     reads: Sequence[bytes] = (),
     *,
     is_guarded: bool = False,
-    has_write_lock: bool = False,
+    lock_s: float | None = None,
 ) -> Any:
     """Return the function's result once its transaction has committed.
 
     attempts: as for Patience.
     reads: keys that the function will get. A handle may fetch them as it opens the transaction.
     is_guarded: the function is the program's, so refuse its writes that bypass the transaction.
+    lock_s: take the store's write lock, and wait this long for it.
 
     Raises Conflict if all attempts conflict. If the function raises, the transaction is rolled back
     and the exception is passed on.
@@ -168,7 +169,7 @@ async def run(
     while True:
         is_last = attempts == 1 if patience is None else patience.ends_at(conflicts + 1)
         began_ns = posix_env().monotonic_ns() if conflicts and is_guarded else 0
-        begun = _begin_exclusive(db) if has_write_lock else db._transaction_with(reads)
+        begun = db._transaction_with(reads) if lock_s is None else _begin_exclusive(db, lock_s)
         transaction: AnyTransaction = begun if isinstance(begun, Transaction) else await begun
         seen: dict[bytes, bytes | None] = {}
         try:
@@ -198,17 +199,20 @@ async def run(
 async def _exclusively(
     db: AnyHandle, lock: Callable[[str, Duration], Acquirable], work: Callable[..., Awaitable[T]]
 ) -> T:
-    """Await work(), which is run(), with the store's write lock, or else in a turn."""
-    with suppress(_NoWriteLock):
-        return await work(has_write_lock=True)
-    from marram.api.recipes.exclusive import in_turn
+    """Await work(), which is run(), with the store's write lock, or else with `lock`."""
+    from marram.api.recipes.exclusive import in_line, with_lock
 
-    return await in_turn(db, lock, work, _PATIENCE_S)
+    async def as_first(left_s: float) -> T:
+        with suppress(_NoWriteLock):
+            return await work(lock_s=left_s)
+        return await with_lock(lock, work, left_s)
+
+    return await in_line(db, as_first, _PATIENCE_S)
 
 
-async def _begin_exclusive(db: AnyHandle) -> AnyTransaction:
+async def _begin_exclusive(db: AnyHandle, timeout_s: float) -> AnyTransaction:
     try:
-        begun = db.transaction(exclusive=True, timeout=_PATIENCE_S)
+        begun = db.transaction(exclusive=True, timeout=timeout_s)
         return begun if isinstance(begun, Transaction) else await begun
     except Unsupported:
         raise _NoWriteLock from None
