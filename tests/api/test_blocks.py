@@ -262,3 +262,10 @@ def test_a_block_is_guarded_although_its_wrapper_has_looked_for_its_exit(db, kin
         with refused():
             db.put(b"inside", b"1")
     db.put(b"after", b"1")
+
+
+def test_dict_of_a_view_on_a_transaction_has_its_pairs(tmp_path):
+    with marram.open(tmp_path, durability="none") as db, db.transaction() as t:
+        rates = db.dict("rates").on(t)
+        rates["de"] = 19
+        assert dict(rates) == {**rates} == {"de": 19}

@@ -32,7 +32,7 @@ DECIDED = {
     elements.SortedSet: MAPPING,
     elements.List: UNORDERED,
     elements.Set: "_from_iterable _hash",  # only the operators that it overrides use them
-    TypedDB: f"{UNORDERED} keys",
+    TypedDB: UNORDERED,
     AsyncTypedDB: f"{UNORDERED} {BY_IDENTITY}",
     **dict.fromkeys([TypedPart, AsyncTypedPart], f"{UNORDERED} {BY_IDENTITY} __repr__"),
     **dict.fromkeys(

@@ -147,7 +147,16 @@ def test_each_method_that_writes_is_refused_inside_a_block(db, face, block):
         things, job_id = await filled(db, BACK_END_OF[face] not in LACKS["collections"].errors)
         before, tasks = await contents(things), db.queue("tasks")
         task = tasks.task(name="nothing")(_async_nothing if db._is_async else _nothing)
+        memoized = db.memoize()(_async_nothing if db._is_async else _nothing)
+
+        async def put(t):
+            t.put(K, b"2")
+
         writes = {
+            "nested run()": lambda: inside(db, "run", put),
+            "nested transaction": lambda: inside(db, "transaction", put),
+            "forget": memoized.forget,
+            "forget_all": memoized.forget_all,
             "unique job": lambda: things["queue"].put(1, unique="one"),
             "job on the handle": lambda: things["queue"].put(1, on=db, unique="one"),
             "task": task.enqueue,
@@ -212,15 +221,13 @@ def test_reads_and_what_could_not_be_part_of_the_block_go_on(db, tmp_path):
             async with Entered(db.lock("import")):
                 memoized = db.memoize()(double if db._is_async else abs)
                 assert await done(memoized(1)) == await done(memoized(1))
-                await done(memoized.forget(1))
             for end in ("release", "retry"):
                 job = await done(jobs.take(timeout=0))
                 await done(job.renew())
                 await done(getattr(job, end)())
             async with Entered(db.batch()) as beside:
                 beside.put(b"by a batch", b"1")
-            await done(db.run(lambda t: t.put(b"by run", b"2")))
-            assert await done(db.get_many([b"by a batch", b"by run"])) == [b"1", b"2"]
+            assert await done(db.run(lambda t: t.get(b"by a batch"))) == b"1"
             other.put(b"k", b"1")
 
         await inside(db, "transaction", body)
@@ -248,6 +255,24 @@ def test_a_job_is_not_completed_beside_a_block_that_may_still_fail(db, block):
         assert sum(await done(jobs.counts())) == 1
         await done(job.done())
         assert sum(await done(jobs.counts())) == 0
+
+    in_one_task(db, program)
+
+
+def test_a_key_that_a_view_reads_beside_a_transaction_loses_no_update(db):
+    async def program(db):
+        money, attempts = db.dict("{t}", int), []
+
+        async def deposit(t):
+            await done(money.on(t).get("bob"))
+            ada, _ = await done(money.get_many(["ada", "only read"]))
+            attempts.append(ada)
+            async with Entered(db.batch()) as beside:
+                money.on(beside).put("ada" if len(attempts) == 1 else "only read", 100)
+            money.on(t).put("ada", (ada or 0) + 1)
+
+        await done(db.run(deposit, 2))
+        assert await done(money.get("ada")) == 101
 
     in_one_task(db, program)
 

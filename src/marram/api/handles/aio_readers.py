@@ -24,7 +24,7 @@ from marram.api.handles.aio_operators import (
     AsyncSnapshotOperators,
     AsyncTransactionOperators,
 )
-from marram.api.handles.bypasses import Block, Statement, notes_statement
+from marram.api.handles.bypasses import Block, Statement, check_write, notes_statement
 from marram.api.handles.pending import Overlay
 from marram.api.handles.places import Placed
 from marram.api.handles.scans import (
@@ -365,6 +365,11 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         try:
             self._has_ended, self._has_failed, self._shows_writes = True, True, False
             self._end_block()
+            if self._block is not None and self._done.writes:
+                check_write(self._db)
+                for key in self._block.reads:
+                    if key in self._done.written.newest:
+                        self._done.keys[key] = None
             await self._reader.commit(self._done)
             self._has_failed, self._shows_writes = False, True
         except Conflict:

@@ -13,7 +13,11 @@ ExitStack, and it guards its store, through every handle and keyspace. These wri
   consumer of its pytest fixture.
 * What memoize(), locks and taken jobs write for themselves, except a job's completion.
 * What an adapter writes through a handle that it has opened itself.
-* The commit of another transaction or batch. That is how a program writes beside a block.
+* The commit of a batch. That is how a program writes beside a block. The commit of a nested block
+  of a transaction is refused, because programs expect it to join the outer one.
+
+A view's read that bypasses a transaction goes on too. But if the transaction writes that key, its
+commit checks the key, so that `view.on(t)[key] = view[key] + 1` loses no update.
 
 Rule check-each-write: each method of a handle that writes calls check_write() before it changes
 anything or waits, on the caller's thread or task. The hottest ones first test OPEN, which is empty
@@ -44,7 +48,8 @@ F = TypeVar("F", bound=Callable[..., object])
 Statement: TypeAlias = ref[MethodType]
 """The bound __exit__() of a `with` statement, which Python keeps until the statement ends."""
 
-_RECIPES: Final = ("marram.api.locks.", "marram.api.memo.", "marram.api.recipes.leases")
+_MEMO: Final = ("marram.api.memo.claims", "marram.api.memo.results")
+_RECIPES: Final = ("marram.api.locks.", *_MEMO, "marram.api.recipes.leases")
 _OPENERS: Final = (*_RECIPES, "marram.adapters.")
 
 OPEN: Final[set[ref[Block]]] = set()
@@ -55,15 +60,19 @@ _entered: Final[ContextVar[tuple[ref[Block], ...]]] = ContextVar("marram_blocks"
 
 
 class Block(BlockCaller):
-    """An open block. It begins on the caller's thread or task, and lasts until end()."""
+    """An open block. It begins on the caller's thread or task, and lasts until end().
 
-    __slots__ = ("__weakref__", "_db", "_forks", "_kind", "_ref", "_same", "_statement")
+    reads: the keys that views have read beside it.
+    """
+
+    __slots__ = ("__weakref__", "_db", "_forks", "_kind", "_ref", "_same", "_statement", "reads")
 
     def __init__(self, db: Placed, kind: str, statement: Statement | None) -> None:
         """kind: "transaction" or "batch". statement: the block also ends with it."""
         super().__init__()
         self._db = db
         self._kind = kind
+        self.reads: set[bytes] = set()
         # For each place of another handle that has written, this says whether it is the same store.
         self._same: dict[str, bool] = {}
         # hasattr() binds __exit__() too, and leaves a reference that is dead already.
@@ -101,9 +110,10 @@ class Block(BlockCaller):
                 f"this write is inside a {kind}, but not part of it, so it would stay if the "
                 f"{kind} failed; nothing was changed. To join the {kind} `{name}`, write "
                 f"`{name}.put(key, value)`, `view.on({name}).put(key, value)` or "
-                f"`queue.put(job, on={name})`. Make any other write, such as a collection's or "
-                "another keyspace's, after the block. To write beside the block on purpose, use a "
-                "batch of its own: `with db.batch() as beside: beside.put(key, value)`"
+                f"`queue.put(job, on={name})`. Transactions do not nest, so pass `{name}` to "
+                "your helpers. Make any other write, such as a collection's, another keyspace's or "
+                "a forget(), after the block. To write beside the block on purpose, use a batch of "
+                "its own: `with db.batch() as beside: beside.put(key, value)`"
             )
 
     def _guards(self, place: str) -> bool:
@@ -145,6 +155,14 @@ def check_write(db: Placed) -> None:
         for each in _entered.get():
             if (block := each()) is not None and each in OPEN:
                 block.check(db)
+
+
+def note_read(db: object, key: bytes) -> None:
+    """Note a view's read in the caller's blocks, unless `db` is a transaction or a snapshot."""
+    if place := getattr(db, "_place", None):
+        for each in _entered.get():
+            if (block := each()) is not None and each in OPEN and block._db._place == place:
+                block.reads.add(key)
 
 
 def _is_written_by(modules: tuple[str, ...]) -> bool:

@@ -20,7 +20,7 @@ from itertools import islice
 from typing import Final, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks
-from marram.api.handles.bypasses import Block, Statement, notes_statement
+from marram.api.handles.bypasses import Block, Statement, check_write, notes_statement
 from marram.api.handles.operators import (
     HandleOperators,
     SnapshotOperators,
@@ -364,6 +364,11 @@ class Transaction(_Reads, TransactionOperators):
         try:
             self._has_ended, self._has_failed, self._shows_writes = True, True, False
             self._end_block()
+            if self._block is not None and self._done.writes:
+                check_write(self._db)
+                for key in self._block.reads:
+                    if key in self._done.written.newest:
+                        self._done.keys[key] = None
             self._reader.commit(self._done)
             self._has_failed, self._shows_writes = False, True
         except Conflict:

@@ -19,6 +19,7 @@ from inspect import iscoroutinefunction
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, Self, TypeVar, overload
 
 from marram.api.codecs.values import REFUSALS, value_codec
+from marram.api.handles.bypasses import check_write
 from marram.api.handles.operations import Operations
 from marram.api.memo.code import code_of_format, hash_of
 from marram.api.memo.formats import annotated_codec, for_results
@@ -188,7 +189,7 @@ def _for_threads(db: Operations, keys: Keys, results: Results) -> _Calls:
         return finished(_forget(results, keys, args, kwargs))
 
     def forget_all() -> int:
-        return finished(results.forget_below(keys.all_prefix))
+        return finished(_forget_all(results, keys))
 
     return _Calls(wrapper, forget, forget_all)
 
@@ -201,7 +202,7 @@ def _for_tasks(keys: Keys, results: Results) -> _Calls:
         return await _forget(results, keys, args, kwargs)
 
     async def forget_all() -> int:
-        return await results.forget_below(keys.all_prefix)
+        return await _forget_all(results, keys)
 
     return _Calls(wrapper, forget, forget_all)
 
@@ -222,6 +223,13 @@ def _for_either(
 
 
 async def _forget(results: Results, keys: Keys, args: Any, kwargs: Any) -> bool:
+    # Before a block's commit, another caller would compute the old result again, and store it.
+    check_write(results._db)
     keys.check_has_self(args, kwargs)
     key = keys.key(*args, **kwargs)
     return await results.forget_below(key[: key.rindex(b"}") + 1]) > 0
+
+
+async def _forget_all(results: Results, keys: Keys) -> int:
+    check_write(results._db)
+    return await results.forget_below(keys.all_prefix)

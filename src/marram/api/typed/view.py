@@ -9,7 +9,7 @@ Threading: as the handle.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, MutableMapping
+from collections.abc import Iterable, Iterator, KeysView, Mapping, MutableMapping
 from contextlib import suppress
 from itertools import chain
 from typing import Any, Literal, Protocol, TypeVar, overload
@@ -143,6 +143,11 @@ class TypedPart(PartMethods[K, V]):
         chunks = chunks_between(self, scan, (prefix, start, stop), reverse, limit, after)
         read = self._read_keys if keys_only else self._pair_decoder()
         return chain.from_iterable(map(read, chunks))
+
+    def keys(self) -> KeysView[K]:
+        """Return the keys in their order."""
+        # Without this method, dict() would take each key for a pair, and turn "de" into {"d": "e"}.
+        return KeysView(self)  # type: ignore[arg-type]  # a part has no len()
 
     def __getitem__(self, key: K) -> V:
         value = self.get(key, MISSING)
