@@ -171,3 +171,26 @@ def test_checking_an_array_takes_only_a_few_copies_of_it(db):
         assert tracemalloc.get_traced_memory()[1] < 7 * array.nbytes
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize(("kind", "result"), [(float, np.inf), (dict[str, float], {"a": np.inf})])
+def test_a_float_that_json_lacks_is_stored(db, kind, result):
+    function = returning(db, kind, result)
+    assert function() == function() == result
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_result_is_returned_if_the_store_fails_to_take_it(db, monkeypatch, is_async):
+    def away(*_):
+        raise marram.OutcomeUnknown("the leader has changed")
+
+    def compute():
+        for module in ("claims", "results"):
+            monkeypatch.setattr(f"marram.api.memo.{module}.commit_with_ttl", away)
+        return 1
+
+    async def async_compute():
+        return compute()
+
+    memoize = db.memoize(ignore=("compute",) if is_async else ("monkeypatch",))
+    assert (asyncio.run(memoize(async_compute)()) if is_async else memoize(compute)()) == 1

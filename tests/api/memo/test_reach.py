@@ -177,6 +177,34 @@ EDITS = {
         Row.objects.manager = Own()
         """,
     ),
+    "a library's value": returning("A.tolist()[0]", "import array; A = array.array('i', [$])"),
+    "getdoc()": returning("int(getdoc(helper))", "from inspect import getdoc\ndef helper(): '$'"),
+    "what format() reads": returning("int('{0.n}'.format(tax))", "class T: ...\ntax = T(); tax.n = $"),
+    "a helper with getattr()": returning(
+        "read(tax, 'n')", "class T: ...\ntax = T(); tax.n = $\ndef read(a, b): return getattr(a, b)"
+    ),
+    "a query of pandas": returning(
+        "len(T.query('a < @N'))", "import pandas; T, N = pandas.DataFrame({'a': [0, 1]}), $"
+    ),
+    "a class with __setattr__()": returning(
+        "tax.rate",
+        """
+        class Tax(dict):
+            __getattr__ = dict.get
+            def __setattr__(self, name, value): self[name] = value
+        tax = Tax(rate=$)
+        """,
+    ),
+    "setters with the names of other calls": returning(
+        "json.load(io.StringIO('1')) * (set().add(0) or tax.rate)",
+        """
+        import json
+        class Tax:
+            def load(self, rate): self.rate = rate
+            def add(self, rate): self.rate += rate
+        tax = Tax(); tax.load($)
+        """,
+    ),
     "a constant in globals()": returning("globals()['RATE']", "RATE = $"),
     "an array of objects": returning("A[0]", "import numpy; A = numpy.array([$, None])"),
     "a table of lists": returning(
@@ -318,6 +346,8 @@ def read(connection): return connection.execute("pragma user_version").fetchone(
 """
 # Each row has a program, what its memoized function returns, and a change.
 CHANGES = {
+    "an object's new attribute": ("class A: n = 1\na = A()", "a.n", "a.n = 2"),
+    "a class's new attribute": ("class A: n = 1\nclass B(A): ...", "B.n", "B.n = 2"),
     "a large dict's order": (
         "DATA = dict.fromkeys(range(500), 1)",
         "next(iter(DATA))",
@@ -553,6 +583,15 @@ def test_the_current_app_and_the_active_language_count(db, run, flask, caplog):
     assert len(db) == len(caplog.messages) == 3
 
 
+def test_the_active_zone_counts(run):
+    run("settings = argparse.Namespace(configured=True)", "django.conf")
+    source = "def get_current_timezone_name(): return zone\ndef localtime(): return zone"
+    django = run(source, "django.utils.timezone", "/venv/site-packages/django/timezone.py")
+    program = run(returning("timezone.localtime()"), timezone=django)
+    for django.zone in "aba":
+        assert program.answer() == django.zone
+
+
 @pytest.mark.parametrize(
     ("top", "body"),
     [
@@ -658,6 +697,12 @@ def test_a_library_that_is_installed_beside_the_program_is_not_tracked(run, tmp_
 
     assert key("library", 1) == key("library", 2)
     assert key("own", 1) != key("own", 2)
+    source = """
+        def retry(function, policy=threading.Thread()):
+            return functools.wraps(function)(lambda: policy and function())
+        """
+    library = run(source, "library", str(tmp_path / "library" / "__init__.py"))
+    assert run("@db.memoize()\n@retry\ndef answer(): return 1", retry=library.retry).answer() == 1
 
 
 def test_a_program_has_the_same_keys_if_it_is_installed_imported_or_run(run):

@@ -2,7 +2,7 @@
 
 Such a global is one object, so no check sees its value change. A function that can read it is
 refused. The value does not count instead, because with a request's id no call would ever hit.
-Flask's `current_app` and Django's active language have few values, so those do count.
+Flask's `current_app` and Django's active language and zone have few values, so those do count.
 
 All methods of a class are tracked, but a model's save() may read the user without any effect on a
 function that is given the model. So a read is refused only in code that the function can call.
@@ -35,6 +35,7 @@ _OTHERS: Final = {
 # These packages call methods of any name, such as validators.
 _WITH_HOOKS: Final = ("marshmallow", "pydantic", "rest_framework")
 _TRANSLATION: Final = "django.utils.translation"
+_TIMEZONE: Final = "django.utils.timezone"
 _LAZY_TEXT: Final = "django.utils.functional.lazy.<locals>.__proxy__"
 
 
@@ -90,11 +91,11 @@ def is_thread_local(kind: type) -> bool:
 
 
 def getter_of(value: Any) -> Callable[[], object] | None:
-    """Return the function that finds what counts for `current_app`, or for a translation."""
+    """Return the function that finds what counts for `current_app`, a translation or a zone."""
     kind = type(value)
     if kind is FunctionType or kind is ModuleType:
         space = value.__globals__ if kind is FunctionType else vars(value)
-        return _language if space.get("__name__") == _TRANSLATION else None
+        return {_TRANSLATION: _language, _TIMEZONE: _zone}.get(space.get("__name__", ""))
     if package_of(kind) == "werkzeug":
         return _app if value is getattr(sys.modules.get("flask"), "current_app", None) else None
     return _language if name_of(kind) == _LAZY_TEXT and _TRANSLATION in sys.modules else None
@@ -108,5 +109,12 @@ def _app() -> object:
 
 
 def _language() -> object:
-    is_ready = "django.conf" in sys.modules and sys.modules["django.conf"].settings.configured
-    return sys.modules[_TRANSLATION].get_language() if is_ready else None
+    return sys.modules[_TRANSLATION].get_language() if _has_settings() else None
+
+
+def _zone() -> object:
+    return sys.modules[_TIMEZONE].get_current_timezone_name() if _has_settings() else None
+
+
+def _has_settings() -> bool:
+    return "django.conf" in sys.modules and sys.modules["django.conf"].settings.configured

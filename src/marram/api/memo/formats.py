@@ -6,7 +6,7 @@ Rule no-silent-conversion: such a result comes back as it was, or it is refused.
 * An annotation that leaves a part open, such as `dict` or `list[Any]`, takes all plain data. What
   its JSON refuses is stored as "auto" stores it.
 * So is a container that fits its annotation, but that JSON would change, such as a tuple for
-  `Sequence[int]`.
+  `Sequence[int]`, and so are NaN and infinity, which JSON lacks.
 
 Not here: results with allow_pickle=True (pickles.py).
 Threading: any thread.
@@ -48,7 +48,7 @@ def for_results(values: Codec[Any], *, is_chosen: bool) -> Codec[Any]:
     """
     if not isinstance(values, KindCodec) or (is_chosen and values.kind != "auto"):
         return values
-    decode = partial(_decode, values) if _is_container(values.kind) else values.decode
+    decode = partial(_decode, values) if _may_be_plain(values.kind) else values.decode
     return Codec(partial(_encode, values), decode)
 
 
@@ -57,7 +57,8 @@ def _encode(values: KindCodec[Any], result: object) -> bytes:
         data = encoded(values, result, "result")
     except InvalidType as error:
         with suppress(InvalidType):
-            if _is_open(values.kind) and _has_outer_class(result, values.kind):
+            is_nan = "Out of range float" in str(error) and _may_be_plain(values.kind)
+            if (is_nan or _is_open(values.kind)) and _has_outer_class(result, values.kind):
                 return PLAIN_TAG + encoded(_PLAIN, result, "result")
         raise InvalidType(f"{error}. {_OR_PICKLE}") from error
     if values.kind != "auto" and type(result) not in SCALARS:
@@ -77,6 +78,10 @@ def _encode(values: KindCodec[Any], result: object) -> bytes:
 
 def _decode(values: Codec[Any], data: bytes) -> object:
     return _PLAIN.decode(data[1:]) if data.startswith(PLAIN_TAG) else values.decode(data)
+
+
+def _may_be_plain(kind: object) -> bool:
+    return kind is float or _is_container(kind)
 
 
 def _is_container(kind: object) -> bool:

@@ -14,13 +14,16 @@ import enum
 import inspect
 import re
 import sys
+from contextlib import suppress
 from functools import lru_cache, partial
+from pathlib import PurePath
 from types import CellType, FunctionType, MethodType
 from typing import Any, Final
 
 from marram.api.codecs.plain_classes import name_of
 from marram.api.codecs.signatures import resolved, signature_of
 from marram.errors import InvalidArgument, InvalidType
+from marram.foundation.env import posix_env
 
 _TRANSPARENT: Final = (staticmethod, type(lru_cache(abs)))
 # The instructions with which one version of Python or another assembles f(x, *args, **kwargs).
@@ -101,8 +104,32 @@ def is_from_library(value: object) -> bool:
             return True
         file = str(getattr(sys.modules.get(module), "__file__", ""))
     package = module.partition(".")[0]
-    is_installed = "site-packages" in file or "dist-packages" in file
-    return is_installed or package == "marram" or package in sys.stdlib_module_names
+    return package == "marram" or package in sys.stdlib_module_names or is_installed(package, file)
+
+
+@lru_cache(maxsize=4096)
+def is_installed(package: str, file: str) -> bool:
+    """Return whether an installer has put a package's file in its place."""
+    if "site-packages" in file or "dist-packages" in file:
+        return True
+    # `pip install --target` puts libraries beside the program, as for AWS Lambda.
+    path = PurePath(file.removesuffix(".py"))
+    tops = (each for each in (path, *path.parents) if each.name == package)
+    return file.endswith(".py") and any(package in _installed_in(str(top.parent)) for top in tops)
+
+
+@lru_cache(maxsize=64)
+def _installed_in(folder: str) -> frozenset[str]:
+    """Return the top-level packages and modules that an installer has put into a folder."""
+    with suppress(OSError):
+        if any(name.endswith(".dist-info") for name in posix_env().list_dir(folder)):
+            from importlib.metadata import distributions
+
+            records = "\n".join(
+                each.read_text("RECORD") or "" for each in distributions(path=[folder])
+            )
+            return frozenset(re.findall(r"^\w+(?=/|\.py,)", records, re.MULTILINE))
+    return frozenset()
 
 
 def note_caller(module: str) -> None:

@@ -10,19 +10,15 @@ Threading: any thread.
 from __future__ import annotations
 
 import os
-import re
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import lru_cache
 from importlib import import_module
 from importlib.util import find_spec, resolve_name
-from pathlib import PurePath
 from types import FunctionType, ModuleType, WrapperDescriptorType
 from typing import Any, Final, NamedTuple
 
-from marram.api.memo.layers import layers_of
-from marram.foundation.env import posix_env
+from marram.api.memo.layers import is_installed, layers_of
 from marram.foundation.env.alarms import ignoring
 
 _PYTHONS_FOLDER: Final = os.path.dirname(os.__file__)
@@ -80,7 +76,7 @@ class Program(NamedTuple):
         is_elsewhere = file.endswith(".py") and not file.startswith(_PYTHONS_FOLDER)
         if package == "marram" or (package in sys.stdlib_module_names and not is_elsewhere):
             return False
-        return package in self.packages or not _is_installed(package, file)
+        return package in self.packages or not is_installed(package, file)
 
 
 def imported(name: str) -> ModuleType | None:
@@ -101,30 +97,6 @@ def program_of(function: object, caller: Mapping[str, Any]) -> Program:
         if not (isinstance(found, type) or any(found is layer for layer in layers)):
             packages.add(_package_of(inner.__globals__))
     return Program(frozenset(packages))
-
-
-@lru_cache(maxsize=4096)
-def _is_installed(package: str, file: str) -> bool:
-    if "site-packages" in file or "dist-packages" in file:
-        return True
-    # `pip install --target` puts libraries beside the program, as for AWS Lambda.
-    path = PurePath(file.removesuffix(".py"))
-    tops = (each for each in (path, *path.parents) if each.name == package)
-    return file.endswith(".py") and any(package in _installed_in(str(top.parent)) for top in tops)
-
-
-@lru_cache(maxsize=64)
-def _installed_in(folder: str) -> frozenset[str]:
-    """Return the top-level packages and modules that an installer has put into a folder."""
-    with suppress(OSError):
-        if any(name.endswith(".dist-info") for name in posix_env().list_dir(folder)):
-            from importlib.metadata import distributions
-
-            records = "\n".join(
-                each.read_text("RECORD") or "" for each in distributions(path=[folder])
-            )
-            return frozenset(re.findall(r"^\w+(?=/|\.py,)", records, re.MULTILINE))
-    return frozenset()
 
 
 def _package_of(space: Mapping[str, Any]) -> str:

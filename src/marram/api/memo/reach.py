@@ -80,6 +80,7 @@ _NAMESPACES: Final = ("argparse.Namespace", "types.SimpleNamespace")
 _DJANGOS_SETTINGS: Final = "django.conf.LazySettings"
 _OF_PYDANTIC: Final = ("__pydantic_extra__", "__pydantic_private__")
 _CAPTURING: Final = "redirect_stdout"
+_TEMPLATES: Final = frozenset(("format", "format_map", "render"))
 # This stands among the attributes if some code may call a method of any name.
 _ANY_METHOD: Final = "*"
 _GLOBALS: Final = Use(True, "globals")
@@ -361,6 +362,9 @@ class _Walk(BoundForms):
             return [*form, _label(value), self.of(getattr(value, "__self__", None), path)]
         if callable(value) or hasattr(kind, "__get__"):
             form += [self.of(each, path) for each in _held_by(value) if self._leads_home(each)]
+        elif kind.__eq__ is not object.__eq__ and not issubclass(kind, Mapping):
+            # A value such as relativedelta(months=3) shows its content, unless it shows an address.
+            return [self._formless(value, path), repr(value).partition(" at 0x")[0]]
         return form if len(form) > 2 else self._formless(value, path)
 
     def _table(self, table: Any, path: str) -> list[Form]:
@@ -420,8 +424,7 @@ class _Walk(BoundForms):
         if uses.reads_by_text:
             self._known.attributes.add(_ANY_METHOD)
         self._methods.note_code(function)
-        if _CAPTURING in code.co_names:
-            self._known.attributes.add(_CAPTURING)
+        self._known.attributes |= {_CAPTURING, "getdoc"}.intersection(code.co_names)
         forms: list[Form] = [code_hash(code), self._docstring(function)]
         for use in self._reads(function):
             if use.is_global:
@@ -494,6 +497,8 @@ class _Walk(BoundForms):
             return name if name_of(each) == name_of(kind) else self.of(each, name)
 
         self._note_methods(kind, kind)
+        # A new attribute may hide an inherited one, here and in _object().
+        self._check.length(space)
         forms: list[Form] = [name, self.of((type(kind), *kind.__bases__), name)]
         for key, value in sorted(space.copy().items(), key=lambda item: str(item[0])):
             # Python and its libraries keep their records under such names, as in __slotnames__.
@@ -529,8 +534,8 @@ class _Walk(BoundForms):
         """Return a docstring if it can affect a result, as when it serves as a prompt."""
         # A model's docstring is a part of its JSON schema.
         is_schema = isinstance(owner, type) and is_model(owner)
-        text = owner.__doc__ if is_schema or self._is_read(0, "__doc__") else None
-        return text if type(text) is str else None
+        is_read = is_schema or self._is_read(0, "__doc__") or self._is_read(0, "getdoc")
+        return owner.__doc__ if is_read and type(owner.__doc__) is str else None
 
     def _module(self, module: ModuleType) -> Form:
         space = vars(module)
@@ -551,6 +556,7 @@ class _Walk(BoundForms):
             names = getattr(kind, "__struct_fields__", ())
             attributes |= {name: getattr(value, name) for name in names}
             attributes |= () if is_thread_local(kind) else state_of(value)
+            self._check.length(vars(value))
         if has_fields(kind) or name_of(kind) in _NAMESPACES:
             self._known.read_by_text.add(id(value))
         elif not all(self._is_own_class(b) or package_of(b) in _KNOWN_BASES for b in kind.__mro__):
@@ -578,6 +584,7 @@ class _Walk(BoundForms):
 
         An empty path says that the value is the dict of a module's globals.
         """
+        is_handed_on = True
         for step in steps:
             name = step if isinstance(step, str) else "".join(step)
             if path and is_per_context(type(value)):
@@ -589,6 +596,7 @@ class _Walk(BoundForms):
             is_global = not path or (issubclass(type(value), ModuleType) and name == step)
             space = self._space(value, step) if path else value
             if space is None:
+                is_handed_on = False
                 break
             owner, path = space if is_global else value, f"{path}.{name}".lstrip(".")
             is_ignored = is_global and name in self._known.ignored
@@ -606,8 +614,12 @@ class _Walk(BoundForms):
                 self.globals.add(name)
         if value is MISSING:
             return NOTHING
-        if reader is not None and uses_of(reader.__code__).reads_by_text:
-            self._known.read_by_text.add(id(value))
+        if reader is not None:
+            uses = uses_of(reader.__code__)
+            # A template, or a helper with getattr(), may read any attribute of what it is given.
+            is_by_text = uses.attributes & _TEMPLATES or self._is_read(0, _ANY_METHOD)
+            if uses.reads_by_text or (is_handed_on and is_by_text):
+                self._known.read_by_text.add(id(value))
         return self.of(value, path)
 
     def _space(self, value: Any, step: Step) -> Mapping[str, object] | None:

@@ -19,7 +19,7 @@ from collections.abc import Iterator, Set
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final, TypeAlias
 
-from marram.api.memo.uses import Step, Use, uses_of
+from marram.api.memo.uses import CHANGING_METHODS, Step, Use, uses_of
 
 Place: TypeAlias = tuple[int, str | None]
 """The id() of an owner, and the name of its attribute or key; None for all that it holds."""
@@ -31,7 +31,7 @@ CONTAINERS: Final = (dict, list, set, deque, bytearray)
 """The built-in containers that can change."""
 
 _CONSTRUCTORS: Final = ("__init__", "__init_subclass__", "__new__", "__post_init__", "__setstate__")
-_ITEM_SETTERS: Final = ("__delitem__", "__setitem__")
+_ITEM_SETTERS: Final = ("__delattr__", "__delitem__", "__setattr__", "__setitem__")
 
 
 def cells_of(function: FunctionType) -> dict[str, CellType]:
@@ -82,12 +82,21 @@ class Methods:
     def __init__(self) -> None:
         # For each method's name, this has the attributes that it reads. "" stands for other code.
         self._reads: dict[str, set[str]] = defaultdict(set)
+        # These names may be called on an object of the program.
+        self._called: set[str] = set()
         self._methods: list[tuple[str, FunctionType, object]] = []
 
     def note_code(self, function: FunctionType) -> None:
         """Note a function or a method of the tracked code."""
         uses = uses_of(function.__code__)
         outer, _, name = function.__code__.co_qualname.rpartition(".")
+        # Neither json.load() nor a local set's add() calls the program's methods of these names.
+        others: set[Step] = set() if outer else set(CHANGING_METHODS)
+        for use in uses.reads:
+            is_module = type(function.__globals__.get(use.name)) is ModuleType
+            others.update(use.steps[:is_module])
+            self._called |= uses.attributes.intersection(use.steps[is_module:])
+        self._called |= uses.attributes - others
         if name in _CONSTRUCTORS:
             # It works on a new object. Others are affected only through a global or a closure.
             self._reads[""].update(
@@ -100,6 +109,7 @@ class Methods:
     def note_call(self, name: str) -> None:
         """Note that a method is called without its name, as the memoized function itself is."""
         self._reads[""].add(name)
+        self._called.add(name)
 
     def note_method(self, name: str, method: FunctionType, owner: object) -> None:
         """Note that a method can be called on an object or a class."""
@@ -121,7 +131,7 @@ class Methods:
         for name, method, owner in self._methods:
             has_items_set = name in _ITEM_SETTERS and (id(owner), None) in state
             for steps in _changed_through_self(method, owner):
-                if name in read or _is_implicit(name) or has_items_set:
+                if (name in read and name in self._called) or _is_implicit(name) or has_items_set:
                     state.update(_places(owner, steps))
                 elif id(owner) not in read_by_text:
                     # Other callers may keep a counter or a log that the tracked code never reads.

@@ -32,7 +32,7 @@ PADDING: Final = ("NOP", "EXTENDED_ARG")
 
 _LOADS_ATTRIBUTE: Final = ("LOAD_ATTR", "LOAD_METHOD")
 _ASSIGNS: Final = ("STORE_GLOBAL", "DELETE_GLOBAL", "STORE_DEREF", "DELETE_DEREF")
-_CHANGING_METHODS: Final = frozenset(
+CHANGING_METHODS: Final = frozenset(
     "add append appendleft clear discard extend extendleft insert move_to_end pop popitem popleft "  # noqa: SIM905
     "remove setdefault update".split()
 )
@@ -121,6 +121,9 @@ def uses_of(code: CodeType) -> Uses:
         handed |= inner.handed
         attributes |= inner.attributes
         imports += inner.imports
+    # pandas finds a global by its name in a text, as in frame.query("price > @limit").
+    texts = () if attributes.isdisjoint(("eval", "query")) else map(repr, code.co_consts)
+    reads += [Use(True, name) for text in texts for name in re.findall(r"(?<!\w)@(\w+)", text)]
     read_names = {use.name for use in reads}
     handed.update(use for use in changes if use.name not in read_names)
     return Uses(
@@ -172,7 +175,7 @@ def _follow(use: Use, ops: Sequence[dis.Instruction], at: int) -> tuple[Use | No
         if op.opname in _LOADS_ATTRIBUTE:
             has_key = op.argval in _WITH_KEY and _begins_with_key(ops[at + 1 : at + 4])
             item = further((ops[at + 1].argval,) if has_key else ANY_KEY)
-            if op.argval in _CHANGING_METHODS:
+            if op.argval in CHANGING_METHODS:
                 return further(op.argval), item
             if has_key:
                 return item, None
