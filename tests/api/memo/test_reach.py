@@ -179,7 +179,9 @@ EDITS = {
     ),
     "a library's value": returning("A.tolist()[0]", "import array; A = array.array('i', [$])"),
     "getdoc()": returning("int(getdoc(helper))", "from inspect import getdoc\ndef helper(): '$'"),
-    "what format() reads": returning("int('{0.n}'.format(tax))", "class T: ...\ntax = T(); tax.n = $"),
+    "what format() reads": returning(
+        "int('{0.n}'.format(tax))", "class T: ...\ntax = T(); tax.n = $"
+    ),
     "a helper with getattr()": returning(
         "read(tax, 'n')", "class T: ...\ntax = T(); tax.n = $\ndef read(a, b): return getattr(a, b)"
     ),

@@ -362,7 +362,7 @@ class _Walk(BoundForms):
             return [*form, _label(value), self.of(getattr(value, "__self__", None), path)]
         if callable(value) or hasattr(kind, "__get__"):
             form += [self.of(each, path) for each in _held_by(value) if self._leads_home(each)]
-        elif kind.__eq__ is not object.__eq__ and not issubclass(kind, Mapping):
+        elif any("__eq__" in vars(b) for b in kind.__mro__[:-1]) and Mapping not in kind.__mro__:
             # A value such as relativedelta(months=3) shows its content, unless it shows an address.
             return [self._formless(value, path), repr(value).partition(" at 0x")[0]]
         return form if len(form) > 2 else self._formless(value, path)
