@@ -187,6 +187,18 @@ def test_a_follower_answers_the_key_routes(pair: Nodes) -> None:
         assert web.ask("POST", "/v1/command", {"command": ["GET", "a"]}).code == "not_leader"
 
 
+def test_a_follower_redirects_a_pipeline_of_which_nothing_has_run(pair: Nodes) -> None:
+    leader, follower = pair
+    pipeline = [["SET", "piped", 1], ["GET", "piped"]]
+    with Web(follower) as web:
+        for commands in pipeline, [["MULTI"], *pipeline, ["exec"]]:
+            answer = web.ask("POST", "/v1/command", {"commands": commands})
+            assert answer.status == 421
+            assert answer.headers["x-marram-primary"] == leader.server.addresses["http"]
+        answer = web.ask("POST", "/v1/command", {"commands": [["ECHO", "ran"], *pipeline]})
+        assert answer.body["replies"][0] == "ran"
+
+
 def test_a_follower_answers_grpc_and_a_gets_position_is_exact(pair: Nodes) -> None:
     with stub(pair[1]) as kv:
         written = kv.Put(PutRequest(key=b"g1", value=b"1", ttl_ms=600_000))

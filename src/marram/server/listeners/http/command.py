@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 from starlette.responses import Response
 
 from marram.foundation.coding.slots import slot_of_range
-from marram.foundation.protocol.replies import NULL_ARRAY, Reply
+from marram.foundation.protocol.replies import NULL_ARRAY, ErrorReply, Reply
 from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.bodies import Commands, read_commands
@@ -117,7 +117,7 @@ async def _post_command(api: Api, request: Request) -> Response:
         if body.checks:
             await calls.wait_committed(call, None)
         raise
-    await calls.wait_committed(call, replies[0] if body.is_one else None)
+    await calls.wait_committed(call, replies[0] if body.is_one else _redirect(body, replies))
     name, reply = ("reply", replies[0]) if body.is_one else ("replies", replies)
     members = {name: await in_turns(json_of(reply, calls.refusal_of))}
     return JsonResponse(members, headers=api.position_header(call))
@@ -171,6 +171,20 @@ async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Reply]:
         was = "may have been" if call.is_spoiled_by_wait else "was"
         raise Refused(409, "check_failed", f"a key {was} changed meanwhile; nothing was changed")
     return list(replies)
+
+
+def _redirect(body: Commands, replies: list[Reply]) -> Reply:
+    """Return the first redirect of a pipeline if all its commands got one; otherwise None.
+
+    A follower forwards the other routes, so only this status sends a client on to the leader.
+    """
+    first: Reply = None
+    for args, reply in zip(body.commands, replies, strict=False):
+        if isinstance(reply, ErrorReply) and reply.code == "MOVED":
+            first = first or reply
+        elif args[0].lower() not in (b"multi", b"exec"):
+            return None
+    return first
 
 
 def _check_failed(at: int) -> Refused:
