@@ -36,7 +36,7 @@ def net(monkeypatch: pytest.MonkeyPatch) -> Net:
     """Its servers have a bucket, and no thread that uploads to it or looks at it."""
     objects = Unreliable()
     monkeypatch.setattr(archive, "open_objects", lambda env, url: objects)
-    monkeypatch.setattr(ContinuousBackup, "start", lambda self, must_upload: None)
+    monkeypatch.setattr(ContinuousBackup, "start", lambda self, **how: None)
     monkeypatch.setattr("marram.storage.bucket.continuous._LATE_S", 10**6)
     monkeypatch.setattr("marram.server.node.maintenance.backups._LATE_S", 1)
     return Net()

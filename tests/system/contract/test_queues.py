@@ -15,6 +15,7 @@ import pytest
 import marram
 from tests.api.client.faces import Blocking
 from tests.api.client.test_queue import plain, queue
+from tests.beside import beside
 from tests.server.serving import DEADLINE_S
 from tests.system.e2e.cluster import until
 
@@ -115,7 +116,7 @@ def test_a_unique_put_does_not_rely_on_a_job_that_has_run_since_its_transaction_
     jobs.put("old", unique="k")
     with pytest.raises(marram.Conflict), db.transaction() as t:  # which writes nothing else
         t.get(b"{x}setting")
-        jobs.take().done()
+        beside(lambda: jobs.take().done())
         jobs.put("new", on=plain(t), unique="k")
     assert db.count() == 0
 
