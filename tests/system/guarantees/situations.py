@@ -738,7 +738,9 @@ def a_bucket_that_is_down(trial: Trial) -> None:
     trial.end(trial.serve("restored", restore_from=_BUCKET))
 
 
-@situation(NO_CLUSTER, refused(WRITES), served(READS))
+# A backup is the way to save the writes that the bucket lacks. The notifications were sent
+# before the server was replaced.
+@situation(NO_CLUSTER, refused(WRITES), refused(READS, but=COPIES | NOTIFIES))
 def a_server_that_was_replaced_at_its_bucket(trial: Trial) -> None:
     _bucket(trial)
     home = {"backup_to": _BUCKET, "restore_from": _BUCKET}
