@@ -68,6 +68,9 @@ class Checkout:
         for name in ("Makefile", "tests/system/targets.mk", "setup.py", "tools/serve.py"):
             (root / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / name, root / name)
+        # In a session of the lowest priority, the compiler would stand still while other tests run.
+        serve = root / "tools/serve.py"
+        serve.write_text(serve.read_text().replace("/proc/self/autogroup", "autogroup"))
 
     def make(self, target, **variables):
         dropped = (*compiled.VARIABLES, "MAKEFLAGS", "MAKELEVEL", "PREPARED", "ARGS")
@@ -119,6 +122,7 @@ def test_the_compiler_ends_with_the_server_and_the_next_one_continues(checkout):
     assert "compiling in the background" in make.stderr.readline()
     compiler = checkout.stalled_compiler()
     assert os.getpriority(os.PRIO_PROCESS, compiler) == 19
+    assert (checkout.root / "autogroup").read_text() == "19"
     assert os.getpriority(os.PRIO_PROCESS, server) == os.nice(0)
     os.kill(server, signal.SIGKILL)
     while is_alive(compiler):
