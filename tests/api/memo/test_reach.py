@@ -15,7 +15,7 @@ from marram.api.memo import replaced
 
 IMPORTS = """
 import argparse, collections, configparser, contextlib, dataclasses, datetime, enum, functools, io
-import logging, operator, re, string, threading, time, typing
+import logging, operator, os, re, string, threading, time, typing
 """
 
 
@@ -416,6 +416,69 @@ def test_a_cell_that_makes_the_same_client_again_keeps_its_results(run, caplog):
     cell(notebook, "client = httpx.Client(verify=False, auth=('bob', ''))")
     assert notebook.answer.key() != key
     assert "pass ignore=('client',)" in caplog.text
+
+
+# Each of these expressions reads the variable TENANT, with the rest of its program.
+ENVIRONMENT = {
+    "os.environ['TENANT']": "",
+    "os.environ.get('TENANT')": "",
+    "os.getenv('TENANT', default=str(0))": "",
+    "[os.getenv('TENANT') for _ in 'a'][0]": "",
+    "'TENANT' in os.environ and os.environ.copy().popitem()[1]": "",
+    "getenv('TENANT')": "from os import getenv",
+    "env['TENANT']": "from os import environ as env",
+    "os.environ[NAME]": "NAME = 'TENANT'",
+    "max(map(os.getenv, NAMES))": "NAMES = ['TENANT']",
+    "setting('TENANT')": "def setting(name): return os.environ[name]",
+    "helper()": "def helper():\n from os import getenv\n return getenv('TENANT')",
+}
+
+
+@pytest.mark.parametrize(("result", "rest"), ENVIRONMENT.items())
+def test_an_environment_variable_counts_and_is_not_shown(
+    db, run, monkeypatch, caplog, result, rest
+):
+    caplog.set_level("DEBUG", "marram.memo")
+    source = returning(f"len({result})", rest)
+    for secret in ("secret", "another secret", "secret"):
+        monkeypatch.setenv("UNREAD", str(len(caplog.text)))
+        monkeypatch.delenv("TENANT", raising=False)
+        monkeypatch.setenv("TENANT", secret)
+        assert (program := run(source)).answer() == len(secret)
+    assert len(db) == 2
+    monkeypatch.setenv("TENANT", "a third secret!")
+    assert program.answer() == 15
+    assert "os.environ.TENANT" in caplog.text
+    assert "secret" not in caplog.text + repr([*db.scan()])
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "@db.memoize(ignore=('os.environ.TENANT',))\ndef answer(): os.getenv('TENANT')",
+        "@db.memoize(ignore=('os.environ',))\ndef answer(): os.getenv('TENANT')",
+        "@db.memoize()\ndef answer(): logging.debug('%s', os.environ.get('TENANT'))",
+        "@db.memoize()\ndef answer(): logging.debug('%s', os.getenv('TENANT'))",
+        "@db.memoize()\ndef answer(): return os.getenv('ROLE') == 'TENANT'",
+    ],
+)
+def test_an_environment_variable_that_is_ignored_logged_or_unread_does_not_count(
+    run, monkeypatch, source
+):
+    key = run(source).answer.key()
+    monkeypatch.setenv("TENANT", "a")
+    assert run(source).answer.key() == key
+
+
+def test_a_function_that_loads_its_environment_keeps_its_results(db, run, monkeypatch):
+    source = returning("computed.append(os.environ.update(TENANT='a')) or os.environ['TENANT']")
+    monkeypatch.setenv("TENANT", "")
+    computed = []
+    for _ in range(2):
+        del os.environ["TENANT"]
+        program = run(source, computed=computed)
+        assert program.answer() == program.answer() == "a"
+    assert len(computed) == 1
 
 
 def test_a_global_view_counts_by_its_store(db, run, tmp_path):

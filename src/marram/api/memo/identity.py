@@ -39,7 +39,7 @@ from marram.api.memo.contexts import is_per_context
 from marram.api.memo.forms import NOTHING, Form, digest_of, json_of
 from marram.api.memo.layers import layers_of
 from marram.api.memo.program import Program
-from marram.api.memo.reach import reach_of
+from marram.api.memo.reach import ENVIRONMENT, reach_of
 from marram.api.memo.replaced import marks_of
 from marram.api.memo.uses import uses_of
 from marram.errors import InvalidArgument
@@ -231,6 +231,8 @@ def _defaults(parameters: Mapping[str, Parameter]) -> dict[str, object]:
 
 def _is_global(path: str, function: object, terms: Terms) -> bool:
     """Return whether a path may begin with a global that the function's reach includes."""
+    if ENVIRONMENT in (path, path.rpartition(".")[0]):
+        return True
     name = path.partition(".")[0]
     for layer in layers_of(function):
         if type(layer) is FunctionType and (name in layer.__globals__ or name in _names_in(layer)):

@@ -12,6 +12,7 @@ code reads (uses.py), and the imports in that code:
     a subclass of data          its content, also if the class is a library's
     a library's code            its name, and the program's functions that it wraps
     a handle, a view, a queue   its store, unless that has the results; and its prefix or name
+    an environment variable     its value
     a logger, a lock            nothing
     a global of each request    is refused (contexts.py)
     any other object            its class, and a mark if it has replaced another (replaced.py)
@@ -33,6 +34,7 @@ from __future__ import annotations
 
 import gc
 import logging
+import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -68,11 +70,14 @@ from marram.api.memo.state import (
     content_of,
     defaults_of,
 )
-from marram.api.memo.uses import Import, Step, Use, uses_of
+from marram.api.memo.uses import ANY_VARIABLE, Import, Step, Use, uses_of
 from marram.foundation.env.alarms import ignoring, is_alarm
 from marram.foundation.native.stack import check_stack
 
 _logger = logging.getLogger("marram.memo")
+
+ENVIRONMENT: Final = "os.environ"
+"""The path of the environment in ignore=. A variable's name may follow it, after a dot."""
 
 _COLLECTIONS: Final = (*CONTAINERS, tuple, frozenset)
 _BUILT_IN_ROUTINES: Final = (type(abs), type(str.upper), type(str.__len__), type("".__len__))
@@ -193,6 +198,8 @@ class _Walk(BoundForms):
         self._nodes: list[tuple[Any, str]] = []
         self._numbers: dict[tuple[int, bool], int] = {}
         self._own_classes: dict[int, bool] = {}
+        self._environment: set[str] = set()  # as in Uses, of all code
+        self._texts: set[str] = set()
         self._open: set[int] = set()  # the containers whose forms are being made
         # These record the decisions that later knowledge can overturn.
         self._state_before, self._ignored_before = {*known.state}, {*known.ignored}
@@ -216,7 +223,7 @@ class _Walk(BoundForms):
         # The list grows while it is walked.
         for node, path in self._nodes:
             forms.append(self._describe(node, path))
-        return _short(forms)
+        return _short(forms + self._of_environment())
 
     def is_final(self) -> bool:
         """Return whether all that is known by now would give the same forms."""
@@ -233,8 +240,13 @@ class _Walk(BoundForms):
 
     def of(self, value: Any, path: str) -> Form:
         kind = type(value)
+        if kind is str:
+            self._texts.add(value)
         if value is None or kind is str or kind is bool:
             return value  # type: ignore[no-any-return]
+        if value is os.environ or value is os.getenv:
+            self._environment.add(ANY_VARIABLE)
+            return _label(value)
         if kind is int:
             # JSON would refuse an int with very many digits.
             return ["int", hex(value)]
@@ -276,6 +288,24 @@ class _Walk(BoundForms):
         # A lazy text of Django's keeps its message in _args.
         own = _label(value), vars(value).get("_args") if not is_per_context(type(value)) else None
         return NOTHING if present is MISSING else self.of((*own, present), path)
+
+    def _of_environment(self) -> list[Form]:
+        """Return the forms of the environment variables that are set, and that some code reads."""
+        names = self._environment
+        if not names or ENVIRONMENT in self._known.ignored:
+            return []
+        if ANY_VARIABLE in names:
+            # A helper may be given the name. A shell sets "_", which is also a common text.
+            names = names | (self._texts - {"_"})
+        # The dict behind os.environ is compared a hundred times faster than os.environ itself.
+        self._check.content(getattr(os.environ, "_data", os.environ), ENVIRONMENT)
+        forms: list[Form] = []
+        for name in sorted(filter(str.isascii, names)):
+            path, value = f"{ENVIRONMENT}.{name}", os.environ.get(name)
+            if value is not None and path not in self._known.ignored:
+                self.globals.add(path)
+                forms.append([name, value])
+        return forms
 
     def _formless(self, value: object, path: str) -> Form:
         self.formless.append((path, value))
@@ -321,6 +351,8 @@ class _Walk(BoundForms):
     def _elements(self, items: list[Any], path: str, *, is_set: bool) -> list[Form]:
         # HOT: a large table of scalars needs no form for each item.
         if SCALARS.issuperset(map(type, items)):
+            if len(items) <= _LONG:
+                self._texts.update(each for each in items if type(each) is str)
             with ignoring(ValueError):  # repr() refuses an int with very many digits
                 return [digest_of(ascii(sorted(map(ascii, items)) if is_set else items).encode())]
         if not is_set:
@@ -421,6 +453,8 @@ class _Walk(BoundForms):
         self._known.state.update(changed_by(function))
         self._known.handed.update(changed_by(function, uses.handed))
         self._known.attributes |= uses.attributes
+        self._environment |= uses.environment
+        self._texts |= uses.texts
         if uses.reads_by_text:
             self._known.attributes.add(_ANY_METHOD)
         self._methods.note_code(function)

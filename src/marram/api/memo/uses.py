@@ -27,6 +27,9 @@ Step: TypeAlias = str | tuple[str, ...]
 
 ANY_KEY: Final[Step] = ()
 
+ANY_VARIABLE: Final = "="
+"""Stands for an environment variable whose name is not a constant. No variable has this name."""
+
 PADDING: Final = ("NOP", "EXTENDED_ARG")
 """Instructions without an effect. A NOP marks a line that has no other instruction."""
 
@@ -68,6 +71,8 @@ class Uses(NamedTuple):
         not read their variable.
     attributes: the names of the attributes that it reads, on any object.
     reads_by_text: whether it may read further attributes, as with getattr().
+    environment: the names of the environment variables that it reads, or ANY_VARIABLE.
+    texts: its constants of the type str, unless it only logs them.
     """
 
     reads: tuple[Use, ...]
@@ -77,6 +82,8 @@ class Uses(NamedTuple):
     attributes: frozenset[str]
     imports: tuple[Import, ...]
     reads_by_text: bool
+    environment: frozenset[str]
+    texts: frozenset[str]
 
 
 @lru_cache(maxsize=4096)
@@ -89,8 +96,14 @@ def uses_of(code: CodeType) -> Uses:
     handed: set[Use] = set()
     attributes: set[str] = set()
     imports: list[Import] = []
+    environment: set[str] = set()
+    texts: set[str] = set()
     log_end = 0
     for at, op in enumerate(ops):
+        if at >= log_end and _is_text(op):
+            texts.add(op.argval)
+        elif at >= log_end and _loads(op, "environ", "getenv"):
+            environment.add(_environment_name(ops[at + 1 : at + 4]))
         if op.opname in _ASSIGNS:
             changes.append(Use(op.opname.endswith("GLOBAL"), op.argval))
         elif op.opname == "IMPORT_NAME":
@@ -121,9 +134,11 @@ def uses_of(code: CodeType) -> Uses:
         handed |= inner.handed
         attributes |= inner.attributes
         imports += inner.imports
+        environment |= inner.environment
+        texts |= inner.texts
     # pandas finds a global by its name in a text, as in frame.query("price > @limit").
-    texts = () if attributes.isdisjoint(("eval", "query")) else map(repr, code.co_consts)
-    reads += [Use(True, name) for text in texts for name in re.findall(r"(?<!\w)@(\w+)", text)]
+    queries = () if attributes.isdisjoint(("eval", "query")) else map(repr, code.co_consts)
+    reads += [Use(True, name) for text in queries for name in re.findall(r"(?<!\w)@(\w+)", text)]
     read_names = {use.name for use in reads}
     handed.update(use for use in changes if use.name not in read_names)
     return Uses(
@@ -134,6 +149,8 @@ def uses_of(code: CodeType) -> Uses:
         frozenset(attributes),
         tuple(dict.fromkeys(imports)),
         not _BY_TEXT.isdisjoint(attributes.union(each.name for each in reads)),
+        frozenset(environment),
+        frozenset(texts),
     )
 
 
@@ -205,6 +222,17 @@ def _named_step(ops: Sequence[dis.Instruction], at: int, count: int) -> Step | N
     return ops[end].argval if _begins_with_key(ops[end : end + 3], given=1) else None
 
 
+def _environment_name(ops: Sequence[dis.Instruction]) -> str:
+    """Return the variable's name in the instructions that follow `environ` or `getenv`."""
+    key = next((op for op in ops if op.opname != "PUSH_NULL" and not _loads(op, "get")), ops[0])
+    return str(key.argval) if _is_text(key) else ANY_VARIABLE
+
+
+def _loads(op: dis.Instruction, *names: str) -> bool:
+    """Return whether an instruction loads a variable or an attribute with one of these names."""
+    return op.opname.startswith("LOAD_") and op.opcode not in dis.hasconst and op.argval in names
+
+
 def _is_text(op: dis.Instruction) -> bool:
     return op.opname == "LOAD_CONST" and type(op.argval) is str
 
@@ -254,8 +282,8 @@ def _end_of_output(code: CodeType, ops: Sequence[dis.Instruction], start: int) -
         # With file=, print() may write into a part of the result.
         constant = code.co_consts[op.arg or 0] if op.opcode in dis.hasconst else None
         has_file = type(constant) is tuple and "file" in constant
-        # Each get() or getattr() accounts for one call, as for a request's id.
-        lookups += op.opcode in dis.hasname and op.argval in ("get", "getattr")
+        # Each get(), getattr() or getenv() accounts for one call, as for a request's id.
+        lookups += op.opcode in dis.hasname and op.argval in ("get", "getattr", "getenv")
         lookups -= op.opname.startswith("CALL") and bool(op.arg or last_name not in _CLOCKS)
         if has_file or lookups < 0 or op.opcode in dis.hasjrel or "STORE" in op.opname:
             break
