@@ -83,6 +83,12 @@ EDITS = {
     "a date": returning("DAY.day", "DAY = datetime.date(2026, 1, $)"),
     "a pattern": returning("int(DIGIT.search('12')[0])", "DIGIT = re.compile('$')"),
     "a template": returning("int(TEXT.substitute())", "TEXT = string.Template('$')"),
+    "a text wrapper": returning(
+        "int(W.fill('a')[0])", "import textwrap; W = textwrap.TextWrapper(initial_indent='$')"
+    ),
+    "an encoder's method": returning(
+        "int(encode([0, 0])[2])", "import json; encode = json.JSONEncoder(separators='$:').encode"
+    ),
     "a getter": returning("pick([0, 1, 2])", "pick = operator.itemgetter($)"),
     "an array": returning("int(A[0])", "import numpy; A = numpy.array([$])"),
     "a table": returning("int(T['a'][0])", "import pandas; T = pandas.DataFrame({'a': [$]})"),
@@ -416,6 +422,40 @@ def test_a_cell_that_makes_the_same_client_again_keeps_its_results(run, caplog):
     cell(notebook, "client = httpx.Client(verify=False, auth=('bob', ''))")
     assert notebook.answer.key() != key
     assert "pass ignore=('client',)" in caplog.text
+
+
+# This stands for scikit-learn, with what its models hold beside their weights.
+MODELS = """
+import numpy
+class Model:
+    def __init__(self, *steps):
+        self.steps, self.words, self.client = steps, set("abcdef"), threading.Thread()
+        self.random = numpy.random.default_rng()
+    def fit(self, slope):
+        self.coef_, self.refit_time_ = numpy.array([slope]), time.perf_counter()
+        return self
+    def predict(self):
+        self._stop_words_id = self.random.random()
+        return int(self.coef_[0]) * (self.steps[0].predict() if self.steps else 1)
+"""
+
+
+@pytest.mark.parametrize("kind", ["sklearn.Model", "Own"])
+def test_a_model_counts_by_its_content_however_it_was_used(db, run, caplog, kind):
+    sklearn = run(MODELS, "sklearn", "/venv/site-packages/sklearn.py")
+    rest = f"class Own(sklearn.Model): ...\nmodel = {kind}(step := sklearn.Model().fit($)).fit(1)"
+    for uses, slope in enumerate("2525"):
+        program = run(returning("model.predict()", rest.replace("$", slope)), sklearn=sklearn)
+        for _ in range(uses):
+            program.model.predict()
+        assert program.answer() == program.answer() == int(slope)
+    assert len(db) == 2
+    program.step.fit(7)
+    assert program.answer() == 7
+    cell(program, rest.replace("$", "2"))
+    assert program.answer() == 2
+    assert len(db) == 3
+    assert not caplog.messages
 
 
 # Each of these expressions reads the variable TENANT, with the rest of its program.
@@ -800,6 +840,11 @@ HEALTHY = {
     "a lock": "lock = threading.Lock()\ndef helper():\n with lock: pass",
     "the own store": "def helper(): db.get(b'key')",
     "a library's client": "client = threading.Thread()\ndef helper(): client.is_alive()",
+    "a library's object without a lock": """
+        import optparse
+        options = optparse.Option("--at", default=time.time())
+        def helper(): options.takes_value()
+        """,
     "a thread's data": "local = threading.local()\ndef helper(): local.n = vars(local).get('n')",
     "a counter": "calls = 0\ndef helper():\n global calls; calls += 1",
     "counters in a dict": "n = {'a': 0, 'at': time.time()}\ndef helper(): n['a'] += 1",
@@ -974,7 +1019,7 @@ def test_threads_get_the_result_of_the_present_value_while_it_is_assigned(run):
 
 
 SCRIPT = """
-import dataclasses, enum, multiprocessing, sys, marram, taxes
+import dataclasses, enum, multiprocessing, sys, textwrap, marram, taxes
 
 class Kind(enum.Flag):
     FULL, LOW, NONE = 1, 2, 4
@@ -985,7 +1030,10 @@ class Rule:
 
 WORDS, STEPS = {"a", "b", "c", ("d", 1)}, {taxes.rate, Rule, Rule("a"), Rule("b"), *Kind}
 
+WRAPPER = textwrap.TextWrapper(placeholder=WORDS)
+
 def answer(rule):
+    WRAPPER.fill("")
     return rule.name in {"e", "f", "g"}, len(WORDS), len(STEPS), taxes.rate(), Kind.FULL | Kind.LOW
 
 def key(directory):

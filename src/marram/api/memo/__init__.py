@@ -16,7 +16,8 @@ code.py       the hash of one function's code
 uses.py       which variables that code reads and changes
 state.py      the objects that those changes refer to
 contexts.py   the globals that differ between requests or threads
-replaced.py   tells a client or a model from the one that it has replaced
+contents.py   the hash of a library's object that is data, such as a model
+replaced.py   tells a client from the one that it has replaced
 checks.py     notices at each call that a value in the key has changed
 arrays.py     what those checks compare of an array or a DataFrame
 forms.py      the canonical form of a value, which keys are hashed from

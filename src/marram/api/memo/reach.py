@@ -15,6 +15,7 @@ code reads (uses.py), and the imports in that code:
     an environment variable     its value
     a logger, a lock            nothing
     a global of each request    is refused (contexts.py)
+    a model, a template         its content (contents.py)
     any other object            its class, and a mark if it has replaced another (replaced.py)
 
 State (state.py) does not count, nor does a global that is only printed or logged.
@@ -50,6 +51,7 @@ from marram.api.memo.bound import SETTINGS, BoundForms, Memo, memo_of
 from marram.api.memo.checks import Checks
 from marram.api.memo.classes import annotation_form, settings_of
 from marram.api.memo.code import code_hash
+from marram.api.memo.contents import content_hash
 from marram.api.memo.contexts import (
     Read,
     getter_of,
@@ -161,7 +163,9 @@ def reach_of(
                 raise read.refusal(name)
     names = ", ".join(sorted(walk.globals)) or "none"
     _logger.debug("the globals in the keys of %s: %s", memo.prefix.decode(), names)
-    return Reach(digest_of(json_of(form)), checks, walk.places, walk.formless)
+    objects = {id(value): value for _, value in walk.formless}.values()
+    contents: Form = [content_hash(value, checks) for value in objects]
+    return Reach(digest_of(json_of([form, contents])), checks, walk.places, walk.formless)
 
 
 def _context_reads(memo: Memo, roots: Sequence[object]) -> list[Read]:

@@ -1,6 +1,6 @@
 """Tells the objects without a form apart that take one place in a process, one after the other.
 
-A client, a connection or a fitted model has no form: its sockets and timestamps would give each
+A client or a connection has no form: its sockets and timestamps would give each
 process keys of its own. Yet after `client = Client(other_user)`, the old results are wrong.
 
 Rule first-is-unmarked: the first such object in a place adds nothing to the keys, so processes
@@ -8,7 +8,7 @@ share its results. A later object adds its *look* as a mark, unless the first ha
 when a cell of a notebook runs again. The look is a hash of all that an object held when it was
 first seen. If that is large, or hidden in compiled code, the look is random.
 
-Not here: which objects have no form (bound.py, reach.py).
+Not here: which objects have no form (bound.py, reach.py), and objects that are data (contents.py).
 Threading: any thread. A race can give one object two looks, which costs a cache miss.
 """
 
@@ -99,7 +99,7 @@ def _look_at(place: _Place, value: object, parts_max: int) -> str:
     known = _looks.get(id(value)) or _looks.get(place)
     if known is not None and known[0]() is value:
         return known[1]
-    look = _look_of(value, parts_max)
+    look = hash_of(value, parts_of, parts_max) or posix_env().random_bytes(16).hex()
     if type(value).__weakrefoffset__:
         _looks[id(value)] = weakref.ref(value, partial(_looks.pop, id(value))), look
     else:
@@ -118,8 +118,10 @@ def _log_once(owner: str, path: str) -> None:
     )
 
 
-def _look_of(value: object, parts_max: int) -> str:
-    """Return a hash of all that an object holds, or a random text."""
+def hash_of(
+    value: object, parts_in: Callable[[object], Iterable[object]], parts_max: int
+) -> str | None:
+    """Return a hash of all that an object holds; None if that is large, or if parts_in() raises."""
     digest, size_bytes = blake2b(digest_size=16), 0
     numbers: dict[int, int] = {}
     # The list grows while it is walked. It keeps the parts alive, so no id() is used twice.
@@ -135,7 +137,7 @@ def _look_of(value: object, parts_max: int) -> str:
                 text = b"again %d" % numbers[id(part)]
             else:
                 numbers[id(part)] = len(numbers)
-                parts += _parts_of(part)
+                parts += parts_in(part)
                 text = f"{name_of(kind)} {len(parts)}".encode()
             digest.update(text + b",")
             size_bytes += len(text)
@@ -143,11 +145,13 @@ def _look_of(value: object, parts_max: int) -> str:
                 break
         else:
             return digest.hexdigest()
-    return posix_env().random_bytes(16).hex()
+    return None
 
 
-def _parts_of(value: Any) -> Iterable[object]:
+def parts_of(value: Any, state: Iterable[tuple[str, object]] | None = None) -> Iterable[object]:
     """Return what an object holds. Raises TypeError, or anything else, if that is hidden.
+
+    state: the attributes that count; by default all.
 
     This runs no method that is written in Python. Pickling would, and a query set of Django's
     would then query its database.
@@ -159,7 +163,7 @@ def _parts_of(value: Any) -> Iterable[object]:
         return _BY_PARTS[kind](value)
     if any(name_of(base) in _TOOLS for base in kind.__mro__):
         return ()
-    attributes = [part for pair in state_of(value) for part in pair]
+    attributes = [part for pair in (state_of(value) if state is None else state) for part in pair]
     base: Any = next(filter(_is_compiled, kind.__mro__))
     if base is object:
         return attributes
