@@ -52,6 +52,12 @@ def test_a_silent_or_dead_address_does_not_hide_the_primary(pair, silent, face, 
 
 
 @both_faces
+def test_a_new_handle_reads_at_a_replica_while_the_other_address_is_silent(pair, silent, face):
+    with connected(face, pair[1], silent) as db:
+        assert db.get(b"k") == b"v"
+
+
+@both_faces
 @pytest.mark.parametrize("write", [put, commit])
 def test_a_write_passes_a_silent_address_on_its_way_to_a_promoted_replica(
     pair, silent, face, write

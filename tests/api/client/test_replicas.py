@@ -23,6 +23,7 @@ from marram.api.client.leader import Route
 from marram.api.client.router import Router
 from marram.api.client.run_sync import Timeouts
 from marram.api.client.shards import Shards
+from marram.api.client.target import Fallback
 from marram.api.typed.methods import GAPS_MAX
 from marram.foundation.protocol.replies import OK
 from marram.lab.prove.relay import Relay
@@ -154,9 +155,6 @@ def test_workers_outlast_a_replica_that_has_not_reached_its_primary(tmp_path, ca
 def test_a_handle_with_several_addresses_finds_the_primary(pair: Pair, how: str) -> None:
     primary, replica, _ = pair
     with marram.connect("{},{}:{}".format(url(replica), *primary.address())) as db:
-        if how == "transaction":
-            with pytest.raises(marram.Conflict), db.transaction() as transaction:
-                transaction.put(b"k", b"w")
         if how == "put":
             db.put(b"k", b"w")
         elif how == "put_many":
@@ -366,7 +364,15 @@ def test_a_replicas_directory_can_be_read_but_refuses_writes(pair: Pair) -> None
 
 
 @pytest.fixture
-def stale_first(pair: Pair) -> str:
+def stale_first(stale_url: str, monkeypatch: pytest.MonkeyPatch) -> str:
+    """stale_url, whose handles begin at the replica, as after an outage or a switchover."""
+    monkeypatch.setattr(Fallback, "admits", lambda *_, **__: True)
+    monkeypatch.setattr("marram.api.client.shards.RETURN_NS", 10**12)
+    return stale_url
+
+
+@pytest.fixture
+def stale_url(pair: Pair) -> str:
     """A URL that names a replica which receives nothing more, and then its primary."""
     primary, replica, _ = pair
     with replica.connect() as client:
@@ -695,7 +701,7 @@ def test_the_position_after_a_write_is_never_a_replicas(
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["as before", "refusing reads", "replaced"])
 def test_a_handle_that_fell_back_to_a_replica_returns_to_the_primary(
-    pair, stale_first, connect, monkeypatch, tmp_path, how
+    pair, stale_url, connect, monkeypatch, tmp_path, how
 ) -> None:
     monkeypatch.setattr("marram.api.client.shards.RETURN_NS", 0)
     monkeypatch.setattr("marram.api.client.refresh.RETURN_NS", 0)
@@ -704,8 +710,8 @@ def test_a_handle_that_fell_back_to_a_replica_returns_to_the_primary(
     monkeypatch.setattr(refresh, "return_to_primary", lambda *it: searches.append(search(*it)))
     primary, replica, _ = pair
     port = primary.address()[1]
-    db, reader = connect("{},{}:{}".format(url(primary), *replica.address())), connect(stale_first)
-    db.put(b"k", b"new")
+    db = connect("{},{}:{}".format(url(primary), *replica.address()))
+    connect(url(primary)).put(b"k", b"new")
     primary.stop()
     if how == "replaced":
         with replica.connect() as client:
@@ -719,7 +725,48 @@ def test_a_handle_that_fell_back_to_a_replica_returns_to_the_primary(
         else:
             enough = len(searches) + 2
             until(lambda: db.get(b"k") == b"v" and len(searches) > enough)
-        assert reader.get(b"k") == b"v", "its URL begins with the replica"
+
+
+@pytest.mark.parametrize("how", READS)
+def test_a_handle_reads_at_the_primary_wherever_its_url_names_it(pair, stale_url, connect, how):
+    primary, replica, _ = pair
+    connect(url(primary)).put(b"k", b"new")
+    assert READS[how](connect(stale_url)) == b"new"
+    assert READS[how](connect(f"{url(replica)},127.0.0.1:{free_port()}")) == b"v"
+
+
+@pytest.mark.parametrize("how", READS)
+def test_a_handle_never_reads_what_is_older_than_its_own_write(pair, stale_url, connect, how):
+    writer, reader = connect(stale_url, timeout=0.3), connect(stale_url)
+    writer.put(b"k", b"new")
+    assert READS[how](reader) == b"new"
+    pair[0].stop()
+    assert READS[how](reader) == b"v", "a handle that only reads needs no primary"
+    for _ in range(2):
+        with pytest.raises((marram.NotLeader, marram.ConnectionLost)):
+            READS[how](writer)
+    connect(url(pair[1])).promote()
+    assert READS[how](writer) == b"v"
+
+
+def test_a_refused_write_does_not_end_the_reads_at_replicas(pair, connect) -> None:
+    db = connect(f"{url(pair[1])},127.0.0.1:{free_port()}", timeout=0.3)
+    with pytest.raises((marram.NotLeader, marram.ConnectionLost)):
+        db.put(b"k", b"new")
+    assert db.get(b"k") == b"v"
+
+
+def test_a_reader_leaves_a_primary_that_has_become_a_replica(pair, connect, monkeypatch) -> None:
+    monkeypatch.setattr("marram.api.client.shards.RETURN_NS", 0)
+    monkeypatch.setattr("marram.api.client.shards._REFRESH_NS", 10**7)
+    primary, replica, _ = pair
+    old, new = connect(url(primary)), connect(url(replica))
+    reader = connect("{},{}:{}".format(url(primary), *replica.address()))
+    assert reader.get(b"k") == b"v"
+    new.promote()
+    new.put(b"k", b"new")
+    old.follow("127.0.0.1", free_port())
+    assert until(lambda: reader.get(b"k") == b"new")
 
 
 def test_a_handle_passes_a_replica_that_awaits_its_primarys_confirmation(

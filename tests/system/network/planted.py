@@ -33,7 +33,7 @@ BUGS = {
         "handles_follow_within_five_seconds",
         "a call waits at a silent leader for its whole timeout",
         "api/client/patience.py",
-        "ask_in_background(route, partial(self._ask, route), min(silent_s / 5, _ASK_AGAIN_S))",
+        "ask_in_background(route, ask, min(silent_s / 5, _ASK_AGAIN_S))",
         "pass",
     ),
     "stalled leader stays": Bug(

@@ -13,8 +13,9 @@ A parked call is one that waits at the server on purpose, for example for a job.
 parked for at most PARK_MS, so the thread starts that much later, and never for an idle worker.
 
 The thread also starts if a call has failed over from one standalone server to another, and the
-handshake there gets no answer. In that case only a primary's answer ends the wait. So a silent
-address neither hides the primary from a write, nor sends a read to a replica early.
+handshake there gets no answer. In that case only a primary's answer ends the wait; a handle that
+has no server yet takes a replica after _ASK_LATER_S. So a silent address neither hides the primary
+from a write, nor sends a read to a replica early.
 
 Not here: whether the call is then sent again (router.py).
 Threading: as its connection. The thread that asks changes only single references of the Route.
@@ -41,6 +42,7 @@ from marram.foundation.env.tcp import delivery
 CHECK_S: Final = 0.25
 PARK_MS: Final = 2000
 _ASK_AFTER_S: Final = 0.5
+_ASK_LATER_S: Final = _ASK_AFTER_S + PARK_MS / 1000
 _ASK_AGAIN_S: Final = 0.5
 _CHECK_WHILE_ASKING_S: Final = 0.05
 # After this time, another thread may start asking the other nodes for a leader. The first thread
@@ -111,9 +113,13 @@ class Patience:
             raise TimeoutError(errno.ETIMEDOUT, "no answer in time")
         if route is None or not self._is_time_to_ask(route, silent_s):
             return min(left_s, CHECK_S)
+        needs_primary = bool(route.standalone_at) or (
+            route.topology is None and silent_s < _ASK_LATER_S
+        )
+        ask = partial(self._ask, route, needs_primary=needs_primary)
         # Ask often at first, while an election is likely to end. The pause grows with the silence,
         # so a call that is merely slow causes few requests.
-        ask_in_background(route, partial(self._ask, route), min(silent_s / 5, _ASK_AGAIN_S))
+        ask_in_background(route, ask, min(silent_s / 5, _ASK_AGAIN_S))
         return min(left_s, _CHECK_WHILE_ASKING_S)
 
     def _is_replaced(self, route: Route, now_ns: int, silent_s: float) -> bool:
@@ -128,17 +134,19 @@ class Patience:
         return not self._member or (topology is not None and topology.has_peer(self._member))
 
     def _is_time_to_ask(self, route: Route, silent_s: float) -> bool:
-        # Wait longer if no server has answered yet, because any other server could then take this
-        # one's place, even a replica with older data.
-        waits_longer = self.is_parked or not (self._member or route.topology or route.standalone_at)
-        after_s = _ASK_AFTER_S + (PARK_MS / 1000 if waits_longer else 0)
+        # Wait longer for the handle's first address, because any other server could take this one's
+        # place, even a replica with older data.
+        fallback = route.target.fallback
+        has_failed_over = fallback is not None and fallback.failed
+        is_first = not (self._member or route.topology or route.standalone_at or has_failed_over)
+        after_s = _ASK_LATER_S if self.is_parked or is_first else _ASK_AFTER_S
         return silent_s >= after_s and route.may_pass_over(self._address)
 
-    def _ask(self, route: Route) -> None:
+    def _ask(self, route: Route, *, needs_primary: bool) -> None:
         """Do a handshake with the other nodes, until one leads, or names this server as leader."""
         for target in route.others(self._address):
             try:
-                topology = self._greet(target, bool(route.standalone_at))
+                topology = self._greet(target, needs_primary)
             except Redirected as error:
                 if error.address == self._address:
                     break
@@ -150,6 +158,7 @@ class Patience:
                 if self._yields_to(topology):
                     now_ns = posix_env().monotonic_ns()
                     route.successor = Successor(target, topology, self._address, now_ns)
+                    route.note_failure(self._address)
                     route.target = target
                     break
 

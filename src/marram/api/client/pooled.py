@@ -68,7 +68,7 @@ class PooledDB(KeyCalls, BlockingDB):
         if home.shards.slots is not None or not call.commands:
             return block_on(self._db._send(call))
         if call.writes:
-            home.shards.has_written = True
+            home.shards.fallback.has_written = True
         if home.shards.refresh_at_ns and not is_step(call):
             refresh_if_due(home.shards)
         tried = home.route.target

@@ -8,9 +8,9 @@ That thread also tries a handshake at each of the URL's aliases (aliases.py), un
 has answered there. So a failover does not wait for the name of a machine that was retired. Aliases
 are checked only after the shard has answered: during an outage, a healthy proxy fails too.
 
-A handle of several standalone servers reads at a replica once it has lost its primary. The same
-thread then looks for the primary each second, and turns the handle back to it. A handle whose URL
-begins with a replica has lost nothing, and reads there until it writes.
+A handle of several standalone servers may read at a replica once it has lost its primary, or after
+a switchover, which closes no connection. So the same thread checks its server's role. At a replica
+it looks for the primary each second, and turns the handle back to it.
 
 A queue or a lock runs its operations at the server, with the command STEP. That command counts as
 use of the handle only if it has found work, such as a job. So an idle worker causes no handshakes.
@@ -76,7 +76,7 @@ def return_to_primary(shards: Shards, current: Target) -> None:
             least_epoch = epoch
         # A call that has failed over meanwhile has newer knowledge.
         if serves and epoch >= least_epoch and route.target is current:
-            route.target, route.has_strayed, shards.refresh_at_ns = target, False, 0
+            route.target = target
             return
     shards.refresh_at_ns = posix_env().monotonic_ns() + RETURN_NS
 

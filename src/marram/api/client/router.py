@@ -233,7 +233,7 @@ class Router(Resource):
         if not call.commands:
             return call.read([])
         if call.writes:
-            self.shards.has_written = True
+            self.shards.fallback.has_written = True
         if self.shards.refresh_at_ns and not is_step(call):
             refresh_if_due(self.shards, call.key)
         tried = home.route.target

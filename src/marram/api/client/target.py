@@ -71,6 +71,30 @@ class ClusterIdentity:
         self.shard_ids: frozenset[bytes] = frozenset()
 
 
+class Fallback:
+    """Decides whether a handle of several standalone servers may use a replica, which can be stale.
+
+    has_written: the handle has sent a write, which a replica may lack.
+    failed: the addresses at which calls have failed since the last handshake with a primary.
+    """
+
+    __slots__ = ("_addresses", "_has_met_primary", "failed", "has_written")
+
+    def __init__(self, addresses: frozenset[str]) -> None:
+        self._addresses = addresses
+        self._has_met_primary = False
+        self.has_written: bool = False
+        self.failed: frozenset[str] = frozenset()
+
+    def admits(self, address: str, *, is_primary: bool) -> bool:
+        """Note a server's handshake, and return whether calls may go there."""
+        if is_primary:
+            self._has_met_primary, self.failed = True, frozenset()
+            return True
+        may_lack_own_writes = self.has_written and self._has_met_primary
+        return not may_lack_own_writes and self._addresses <= {address, *self.failed}
+
+
 @dataclass(frozen=True, slots=True)
 class Target:
     """A server's address, and the login and keyspace for the handshake.
@@ -80,6 +104,7 @@ class Target:
     password_file: if it is given, each new connection reads its password from this file.
     connector: if it is given, it opens the connections, and host and port are not used.
     cluster: the cluster that the server must belong to. All targets of one handle share it.
+    fallback: whether the server may be a replica. They share this too.
     """
 
     host: str
@@ -91,6 +116,7 @@ class Target:
     tls: Tls | None = None
     connector: Connector | None = field(default=None, repr=False)
     cluster: ClusterIdentity | None = field(default=None, repr=False, compare=False)
+    fallback: Fallback | None = field(default=None, repr=False, compare=False)
     password_file: str = field(default="", repr=False)
     address: str = field(init=False, repr=False, compare=False)
     """host:port, or the connector's name."""
