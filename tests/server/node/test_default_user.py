@@ -102,13 +102,15 @@ def test_an_added_password_survives_a_restart_but_not_the_one_it_was_added_to(ne
     assert (accepted(replica), notes(replica)) == ({"third"}, [])
 
 
-def test_a_password_that_the_operator_has_removed_is_back_only_after_a_restart(net: Net) -> None:
+def test_a_password_that_the_operator_has_removed_stays_removed(net: Net, caplog) -> None:
     net.world("a", settings=having("old"))
     net.world("b", "a", settings=having("old"))
     net.world("c", "a", settings=having("own", presents="old"))
     run(net, "a", "ACL SETUSER default resetpass >new")
     assert list(map(accepted, net.worlds.values())) == [{"new"}, {"new"}, {"own", "new"}]
-    assert accepted(net.restart("a", settings=having("old"))) == {"old", "new"}
+    assert accepted(net.restart("a", settings=having("old"))) == {"new"}
+    assert "Give the server the present password, or a new one" in caplog.text
+    assert accepted(net.restart("a", settings=having("third"))) == {"third"}
 
 
 def test_nopass_opens_only_the_server_that_got_it_and_is_a_note(net: Net) -> None:

@@ -158,7 +158,7 @@ class Users:
         """See Definitions."""
         self.load()
         if self.own_digest:
-            self._restore_own_password()
+            self._warn_if_locked_out()
 
     def __iter__(self) -> Iterator[User]:
         return iter([self._by_name[name] for name in sorted(self._by_name)])
@@ -378,14 +378,18 @@ class Users:
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _restore_own_password(self) -> None:
-        """Let "default" accept the server's password again, so that a restart regains access."""
-        self._by_name[DEFAULT] = self.default.set([f"#{self.own_digest}"], self._find)
+    def _warn_if_locked_out(self) -> None:
+        """Log how to regain access, if the server's own password lets no client in."""
         if not self.default.is_on:
             _logger.warning(
                 "the user `default` is disabled, so clients cannot log in with the server's "
                 "password. To regain access, run `ACL SETUSER default on` as another user, or "
                 "start with a --users-file that has no line for `default`: an empty file will do"
+            )
+        elif self.own_digest not in self.default.passwords:
+            _logger.warning(
+                "ACL SETUSER has removed the server's password from the user `default`, so it lets "
+                "no client or replica in. Give the server the present password, or a new one"
             )
 
     def _adopt(self, users: dict[str, User], *, may_have_skipped: bool = False) -> None:
