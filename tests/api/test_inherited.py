@@ -33,11 +33,12 @@ DECIDED = {
     elements.List: UNORDERED,
     elements.Set: "_from_iterable _hash",  # only the operators that it overrides use them
     TypedDB: UNORDERED,
-    AsyncTypedDB: f"{UNORDERED} {BY_IDENTITY}",
-    **dict.fromkeys([TypedPart, AsyncTypedPart], f"{UNORDERED} {BY_IDENTITY} __repr__"),
+    AsyncTypedDB: UNORDERED,
+    TypedPart: f"{UNORDERED} {BY_IDENTITY} __repr__",
+    AsyncTypedPart: f"{UNORDERED} __repr__",
     **dict.fromkeys(
         [getattr(aio_elements, f"Async{name}") for name in ("Hash", "List", "Set", "SortedSet")],
-        f"{UNORDERED} {BY_IDENTITY}",
+        UNORDERED,
     ),
 }
 
@@ -119,6 +120,18 @@ def test_a_view_that_cannot_read_its_contents_refuses_to_be_copied(store, tmp_pa
         for view in (handle.list(b"k"), handle.typed(str, str), store.typed(str, str).on(batch)):
             with pytest.raises(marram.InvalidType, match="the same stored data"):
                 copy.copy(view)
+
+
+@pytest.mark.parametrize("kind", ["hash", "list", "set", "sorted_set", "dict"])
+def test_a_view_for_asyncio_refuses_to_guess_whether_it_is_empty(kind, tmp_path):
+    with opened("AsyncDB", tmp_path) as db:
+        view = getattr(db._thing, kind)("name" if kind == "dict" else b"name")
+        with pytest.raises(marram.InvalidType, match=r"await its count\(\)"):
+            bool(view)
+        for empty in ({}, [], set()):
+            with pytest.raises(marram.InvalidType, match="read them first"):
+                operator.ne(empty, view)
+        assert view in {view} and view not in (None, "")
 
 
 def test_a_pickle_is_a_view_of_the_same_collection(tmp_path):

@@ -20,10 +20,11 @@ from marram.api.handles.aio_element_methods import (
     AsyncSetMethods,
     AsyncSortedSetMethods,
 )
+from marram.api.handles.aio_operators import WithoutSize
 from marram.foundation.arguments import MISSING
 
 
-class AsyncHash(AsyncHashMethods):
+class AsyncHash(AsyncHashMethods, WithoutSize):
     """A mapping of fields to values; in insertion order, unless it has had more than 512."""
 
     __slots__ = ()
@@ -41,7 +42,7 @@ class AsyncHash(AsyncHashMethods):
             yield field
 
 
-class AsyncList(AsyncListMethods):
+class AsyncList(AsyncListMethods, WithoutSize):
     """A sequence that grows and shrinks at both ends. range(start, stop) replaces slicing."""
 
     __slots__ = ()
@@ -74,7 +75,7 @@ class AsyncList(AsyncListMethods):
             yield value
 
 
-class AsyncSet(AsyncSetMethods):
+class AsyncSet(AsyncSetMethods, WithoutSize):
     """An unordered set."""
 
     __slots__ = ()
@@ -92,7 +93,7 @@ class AsyncSet(AsyncSetMethods):
             yield member
 
 
-class AsyncSortedSet(AsyncSortedSetMethods):
+class AsyncSortedSet(AsyncSortedSetMethods, WithoutSize):
     """A mapping of members to scores, lowest score first. Equal scores are ordered by member."""
 
     __slots__ = ()

@@ -9,7 +9,8 @@ Threading: as the class that derives from them.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import AsyncIterable
+from collections.abc import AsyncIterable, Mapping
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -40,6 +41,28 @@ class WithoutSubscripts:
             )
 
         __setitem__ = __delitem__ = __getitem__
+
+
+class WithoutSize:
+    """Refuses `if x` and `x == []`, whose answers can't be awaited, and would be wrong."""
+
+    __slots__ = ()
+
+    def __bool__(self) -> bool:
+        raise InvalidType(
+            f"{type(self).__name__} is for asyncio, and cannot tell at once whether it is empty: "
+            "await its count(), or test it with `is None`"
+        )
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Mapping | AbstractSet | list):
+            return NotImplemented
+        raise InvalidType(
+            f"{type(self).__name__} is for asyncio, and cannot compare its contents at once: "
+            "read them first"
+        )
+
+    __hash__ = object.__hash__
 
 
 class _AsyncReadable(WithoutSubscripts, Hiding):

@@ -18,7 +18,7 @@ from operator import itemgetter
 from typing import Any, Generic, Literal, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.aio_operations import AsyncOperations
-from marram.api.handles.aio_operators import WithoutSubscripts
+from marram.api.handles.aio_operators import WithoutSize, WithoutSubscripts
 from marram.api.handles.aio_readers import AsyncBatch, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.places import check_place
 from marram.api.handles.scans import AsyncChunks
@@ -91,7 +91,7 @@ class _Part(Writes, Protocol):
     ) -> AsyncChunks: ...
 
 
-class _AsyncReads(TypedBase[K, V], WithoutSubscripts):
+class _AsyncReads(TypedBase[K, V], WithoutSubscripts, WithoutSize):
     """The reads that the views of handles, transactions and snapshots share."""
 
     __slots__ = ()
