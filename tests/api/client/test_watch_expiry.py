@@ -120,9 +120,26 @@ def test_a_watch_that_resumes_gets_the_keys_that_expired_meanwhile(restarts, clo
     assert not (tmp_path / "watched").exists()
 
 
-def test_a_server_remembers_a_watch_across_its_restart(tmp_path):
+def test_the_first_watch_of_a_store_that_keeps_its_log_gets_earlier_expiries(clock, tmp_path):
+    options = {"engine": "lsm", "durability": "none", "replica_log_bytes": 1 << 20}
+    with marram.open(tmp_path, env=clock.env, **options) as db:
+        db.put(b"k", b"", ttl=10)
+        position = db.position
+        db.checkpoint()
+        clock.advance(11)
+        db.put(b"z", b"")
+        db.checkpoint()
+        db.compact()
+        with db.watch(after=position, timeout=0) as events:
+            assert [event.key for event in events if event.is_expired] == [b"k"]
+
+
+def test_a_server_without_a_kept_log_remembers_a_watch_across_its_restart(tmp_path):
     for has_had_watch in (False, True):
-        with serving(tmp_path, engine="lsm") as server, marram.connect(url_of(server)) as db:
+        with (
+            serving(tmp_path, engine="lsm", replica_log_bytes=0) as server,
+            marram.connect(url_of(server)) as db,
+        ):
             assert bool(server.server.store.expiry.watches) == has_had_watch
             db.watch().close()
 

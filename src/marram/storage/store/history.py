@@ -195,6 +195,11 @@ class History:
     # -- what there is -----------------------------------------------------------------------------
 
     @property
+    def is_kept(self) -> bool:
+        """Whether old logs are kept even if no consumer holds them."""
+        return self._limit_bytes > 0
+
+    @property
     def oldest(self) -> int:
         """The oldest position after which all batches can still be read."""
         with self._lock:

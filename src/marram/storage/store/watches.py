@@ -4,6 +4,9 @@ A watch that has ended can resume for as long as the log reaches back to its pos
 engine, an empty file `watched` remembers that across a restart, because only this engine drops
 expired keys unlogged. The file has no position, so the last one before the restart counts.
 
+A store that keeps its log for others, as a server does, must always expect a watch. It may resume
+from `db.position`, or from the position of a watch at another server.
+
 Not here: logging the expiries (expiry.py).
 Threading: any thread. discard() takes no lock, so a finalizer may call it.
 """
@@ -40,9 +43,9 @@ class Watches:
         self._ended_at = positions.last if self._has_file else _NEVER
 
     def __bool__(self) -> bool:
-        return bool(self._open) or (
-            self._ended_at != _NEVER and self._ended_at >= self._history.oldest
-        )
+        history = self._history
+        may_resume = self._ended_at != _NEVER and self._ended_at >= history.oldest
+        return bool(self._open) or may_resume or history.is_kept
 
     def add(self, watch: object) -> None:
         """Note that a watch has begun."""
