@@ -130,7 +130,9 @@ class Lease:
             self._kept.owner = None
 
     def __del__(self) -> None:
-        self.end()
+        # At the interpreter's exit, the module's globals may be None already.
+        if _renewer is not None:
+            self.end()
 
 
 def forget(db: AnyHandle) -> None:
