@@ -15,6 +15,7 @@
     uncommitted    marks a replica whose newest batches may await other replicas (kept_writes.py)
     followed       the address that this replica has followed (server/replication/kept_writes.py)
     witnesses      a primary's replicas, and which contradict it (server/replication/witnesses.py)
+    predecessor    the primary that a failover must depose (server/replication/predecessor.py)
     expected       marks a server that a shard contradicts (server/replication/expected.py)
     member         this node's identity in its shard, and its vote (server/replication/record.py)
     upgrade/       an earlier release's files, converted to the current formats (earlier/upgrade.py)
@@ -60,6 +61,8 @@ FOLLOWED = "followed"
 UNCOMMITTED = "uncommitted"
 WITNESSES = "witnesses"
 NEW_WITNESSES = "newWitnesses"
+PREDECESSOR = "predecessor"
+NEW_PREDECESSOR = "newPredecessor"
 EXPECTED = "expected"
 NEW_EXPECTED = "newExpected"
 MEMBER = "member"
@@ -109,6 +112,8 @@ _NAMES = frozenset(
         UNCOMMITTED,
         WITNESSES,
         NEW_WITNESSES,
+        PREDECESSOR,
+        NEW_PREDECESSOR,
         EXPECTED,
         NEW_EXPECTED,
         MEMBER,

@@ -7,11 +7,12 @@ router.py               which commands a server outside a cluster runs
 hooks.py                what the links need of the server around it
 admission.py            whether a further replica is accepted
 replica_connection.py   the link to a replica, at its upstream
-trial.py                whether a new upstream can ever be followed
+trial.py                single handshakes: with a new upstream, or with a former primary
 upstream_connection.py  the link to the upstream, at a replica
 intake.py               applying and counting the batches that a replica receives
 kept_writes.py          which batches a replica keeps if its primary has lost them
 witnesses.py            which replicas contradict this primary, so that it serves nothing
+predecessor.py          how a promoted replica deposes a primary that did not answer
 chain.py                how a replica contradicts the primary, also through a chain
 bucket_link.py          the link to a primary's backups, at a replica
 cut_off.py              which keys have expired at a replica without its primary

@@ -12,7 +12,8 @@ This module does not import the links and their protocol, so that the owner of a
 starts without them. A server calls load_links() when it starts.
 
 Not here: the steps of a change of role (replication.py); the interface (leadership_source.py);
-whether a new upstream can be followed (trial.py); the formats of the files (record.py).
+whether a new upstream can be followed (trial.py); how a former primary is deposed (predecessor.py);
+the formats of the files (record.py).
 Threading: the thread that owns the node. The file `role` is written on Replication's worker.
 """
 
@@ -38,6 +39,7 @@ from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.reports.problems import Problem
 from marram.server.replication.address import read_addresses
+from marram.server.replication.predecessor import Predecessor
 from marram.server.replication.problems import find_problems
 from marram.server.replication.record import Record, copied_from, read_record, write_record
 from marram.server.replication.replication import Replication
@@ -54,6 +56,8 @@ _logger = logging.getLogger("marram.server.node")
 NO_ONE: Final = "none"
 """The value of `upstream` that means: be the primary, whatever the file `role` says."""
 
+# An upstream that has not refused a Probe within this time is followed.
+_TRIAL_S: Final = 1.0
 _IS_A_COPY: Final = (
     "is a copy of a node's directory, and would be served without the writes of its cluster. To "
     "join that cluster, start it with --cluster HOST:PORT. If all its nodes were moved, or are "
@@ -91,10 +95,11 @@ class ByOperator:
         # directory counts as a new replica.
         where = f"{node.env.hostname()}\0{store.directory}".encode("utf-8", "surrogateescape")
         self.node_id: bytes = hashlib.sha256(where).digest()[:16]
-        # This is True while REPLICAOF waits for its Trial.
+        # This is True while REPLICAOF waits for its Probe.
         self._is_trying = False
         self._on_trial: RoleOnTrial | None = None
         self.replication: Replication = Replication(node, self, count_rejected)
+        self._predecessor = Predecessor(self.replication)
 
     # -- starting and stopping ---------------------------------------------------------------------
 
@@ -117,6 +122,7 @@ class ByOperator:
         if is_copy and not (follows or has_followed):
             raise InvalidArgument(f"{directory} {_IS_A_COPY}")
         replication.witnesses.load()
+        self._predecessor.load()
         replication.expected.decide(takes_copy=follows)
         if replication.expected.stop is not None:
             replication.step_down(lambda: None)
@@ -144,6 +150,8 @@ class ByOperator:
                 epoch = epochs.of_promotion(env.wall_ms(), store.epoch, record.deposed_by)
                 store.raise_epoch(epoch)
                 write_record(env, store.directory, Record())
+                if record.upstream:
+                    self._predecessor.promoted(epoch)
                 _logger.warning(
                     "%s is promoted at the start, and is the primary in epoch %d; before, %s",
                     self._name,
@@ -176,7 +184,8 @@ class ByOperator:
             replication.update_refusals()
 
     def tick(self, now_ns: int, *, has_checked: bool) -> None:
-        """Restore the file `role` if a new --replica-of can never be followed (trial.py)."""
+        """Dial the predecessor, and undo a new --replica-of that can never work (trial.py)."""
+        self._predecessor.tick(now_ns)
         replication, on_trial, store = self.replication, self._on_trial, self._store
         if on_trial is None or on_trial.link is not replication.upstream_connection:
             return
@@ -185,7 +194,8 @@ class ByOperator:
             replication.work.do(write, self._recorded)
 
     def close(self) -> None:
-        """Do nothing: an operator has no connections besides the links."""
+        """Stop dialling the predecessor."""
+        self._predecessor.close()
 
     # -- the operator's commands -------------------------------------------------------------------
 
@@ -196,10 +206,10 @@ class ByOperator:
         upstream = join_address(host, port)
         if upstream == replication.upstream:
             return self._follow(host, port)
-        from marram.server.replication.trial import Trial
+        from marram.server.replication.trial import Probe
 
-        def tried(why_not: str) -> None:
-            self._is_trying = False
+        def tried(probe: Probe) -> None:
+            self._is_trying, why_not = False, probe.why_never
             answer: Answer = ErrorReply(
                 f"ERR this server keeps its role, and does not follow {upstream}: {why_not}"
             )
@@ -213,7 +223,7 @@ class ByOperator:
                 self._node.settle(deferred, answer)
 
         deferred, self._is_trying = Deferred(), True
-        Trial(replication, host, port, tried).start()
+        Probe(replication, host, port, _TRIAL_S, tried).start()
         return deferred
 
     def _follow(self, host: str, port: int) -> Answer:
@@ -265,9 +275,13 @@ class ByOperator:
         upstream, known = replication.upstream, replication.upstream_status().committed
         link = replication.upstream_connection
         rival = replication.deposed_by if link is None else link.follower.refused_in
+        self._predecessor.note_upstream()
+        silent = upstream if link is not None and link.is_silent else ""
 
         def stopped() -> None:
             epoch = epochs.of_promotion(env.wall_ms(), store.epoch, rival)
+            if upstream:
+                self._predecessor.promoted(epoch, silent)
             record = partial(write_record, env, store.directory, Record())
             replication.prepare_to_lead(epoch, partial(self._record_change, record), raised)
 

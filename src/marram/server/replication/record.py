@@ -153,12 +153,19 @@ def write_ballot(env: Env, directory: str, ballot: Ballot) -> None:
         "joined": ballot.has_joined,
         "removed_by": ballot.removed_by.hex(),
     }
+    write_original(env, directory, NEW_MEMBER, MEMBER, fields)
+
+
+def write_original(
+    env: Env, directory: str, new_name: str, name: str, fields: Mapping[str, object]
+) -> None:
+    """Like write_fields(), but add the field `file`, by which a copy can be recognized."""
 
     def text(file: File) -> bytes:
         return json.dumps({**fields, "file": file.identity()}).encode()
 
-    write_new(env, f"{directory}/{NEW_MEMBER}", text)
-    put_in_place(env, directory, NEW_MEMBER, MEMBER)
+    write_new(env, f"{directory}/{new_name}", text)
+    put_in_place(env, directory, new_name, name)
 
 
 def read_fields(env: Env, path: str) -> tuple[dict[str, Any] | None, int]:

@@ -1,14 +1,15 @@
-"""Checks that a new upstream is one which this server can ever follow.
+"""Single handshakes: whether a new upstream can ever be followed, and what a former primary does.
 
 Rule refused-role-leaves-nothing: a server cannot follow itself, nor with its data a server of
-another store. REPLICAOF first makes a Trial, and then answers such an address with an error, while
+another store. REPLICAOF first makes a Probe, and then answers such an address with an error, while
 the server keeps its role. A server that is started with such a --replica-of runs as a replica, and
 reports the refusal, but its directory gets its former record back (RoleOnTrial).
 
 Every other failure may be temporary, so the role changes: the upstream may be down, may get the
 right password, or may be this server's replica and about to be promoted.
 
-Not here: the change of role (by_operator.py); the same rule for a cluster's node (raft/joining.py).
+Not here: the change of role (by_operator.py); the same rule for a cluster's node (raft/joining.py);
+when a former primary is dialled (predecessor.py).
 Threading: the thread that owns the node.
 """
 
@@ -23,10 +24,8 @@ from marram.cluster.replication.replica import State, StoreState
 from marram.server.replication.record import Record
 from marram.server.replication.replication import Replication
 from marram.server.replication.upstream_connection import UpstreamConnection
-from marram.storage.store.history import Mark
+from marram.storage.store.history import FIRST_EPOCH, Mark
 
-# An upstream that has not refused within this time is followed.
-_TRIAL_S: Final = 1.0
 _REFUSALS: Final = {
     f"{Code.SELF.name}: a server cannot be": "that is its own address",
     Code.FOREIGN_STORE.name: (
@@ -42,20 +41,53 @@ def _lasting_refusal(link: UpstreamConnection) -> str:
     return next((why for start, why in _REFUSALS.items() if trouble.startswith(start)), "")
 
 
-class Trial(UpstreamConnection):
-    """One handshake with an upstream, which changes nothing at either end. Begin with start().
+class Probe(UpstreamConnection):
+    """One handshake with a server, which changes nothing at either end. Begin with start().
 
-    A login that the upstream accepts would count as a replica's. So this one names a store that no
-    server has, and the upstream's refusal then names the store that it has.
+    A login that the other server accepts would count as a replica's. So this one names a store that
+    no server has, and the refusal then names the store that the other server has.
     """
 
     def __init__(
-        self, role: Replication, host: str, port: int, then: Callable[[str], None]
+        self, role: Replication, host: str, port: int, limit_s: float, then: Callable[[Probe], None]
     ) -> None:
-        """then: called once, with the reason why the server can never follow; "" if it may."""
+        """then: called once, when the handshake has ended or limit_s have passed."""
         super().__init__(role, host, port, 0)
-        self._then: Callable[[str], None] | None = then
-        role.node.loop.call_later(_TRIAL_S, self._end)
+        self.is_answered: bool = False
+        """Whether the other server has sent anything."""
+        self._then: Callable[[Probe], None] | None = then
+        self._timer = role.node.loop.call_later(limit_s, self._end)
+
+    @property
+    def found_other_store(self) -> bool:
+        """Whether the other server has refused the login, and does not have this server's store."""
+        trouble, own = self.follower.trouble, self._store.store_id.hex()
+        return trouble.startswith(Code.FOREIGN_STORE.name) and own not in trouble
+
+    @property
+    def why_never(self) -> str:
+        """Why this server can never follow the other one; "" if it may."""
+        return "" if self._store.store_id.hex() in self.follower.trouble else _lasting_refusal(self)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether a Succession has found a replica, its own server, or a later promotion."""
+        refusal = self.follower.refusal
+        if refusal is not None and refusal.code is Code.FOREIGN_STORE:
+            return refusal.epoch > FIRST_EPOCH
+        is_no_primary = self.follower.trouble.startswith((Code.BEHIND.name, Code.SELF.name))
+        return is_no_primary or bool(self.follower.route)
+
+    @property
+    def is_costly(self) -> bool:
+        """Whether the other server logs or delays the refusal that it has sent."""
+        refusal = self.follower.refusal
+        return refusal is not None and refusal.code not in (Code.LOWER_EPOCH, Code.RESTART)
+
+    def received(self, link: int, data: bytes) -> None:
+        """Handle bytes from the other server."""
+        self.is_answered = True
+        super().received(link, data)
 
     def do(self, todo: list[fx.Effect]) -> None:
         """Carry out the effects up to the login, and end at whatever answers it."""
@@ -71,15 +103,38 @@ class Trial(UpstreamConnection):
         else:
             self._end()
 
+    def cancel(self) -> None:
+        """End the handshake, and don't call `then`."""
+        self._then = None
+        self._timer.cancel()
+        self._drop_transport()
+
     def _own(self) -> StoreState:
         return StoreState(self._node.env.random_bytes(ID_BYTES), 0, Mark(0, 0, 0), 0, 0)
 
     def _end(self) -> None:
-        then, self._then = self._then, None
-        if then is not None:
-            self._drop_transport()
-            is_same_store = self._store.store_id.hex() in self.follower.trouble
-            then("" if is_same_store else _lasting_refusal(self))
+        if (then := self._then) is not None:
+            self.cancel()
+            then(self)
+
+
+class Succession(Probe):
+    """A login at a former primary, as a replica that has followed it (rule successor-deposes).
+
+    It ends at the Welcome, so it changes nothing here.
+    """
+
+    def _own(self) -> StoreState:
+        store, newest = self._store, self._store.history.newest()
+        return StoreState(
+            store.store_id,
+            store.epoch,
+            newest,
+            store.history.oldest,
+            store.generations.position,
+            newest.sequence,
+            followed=self.upstream,
+        )
 
 
 class RoleOnTrial:

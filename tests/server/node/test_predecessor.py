@@ -1,0 +1,190 @@
+"""After a failover the former primary refuses writes, and a detached replica leaves it alone."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from marram.foundation.protocol.replies import OK
+from marram.server.replication.record import read_fields
+from tests.server.node.harness import PENDING, World
+from tests.server.node.replicas import Net, port_of, state
+from tests.server.node.test_lost_writes import keys_of, reasons, write
+from tests.server.node.test_witnesses import HOLD_MS, check_is_stopped, run, start
+from tests.simulated.disk import MemoryEnv
+
+FILE = "/data/predecessor"
+
+
+@pytest.fixture
+def net() -> Net:
+    """The primary `a` and its replica `b`, which both have the key `early`."""
+    net = Net()
+    net.world("a")
+    net.world("b", "a")
+    net.advance(500)
+    write(net, net.worlds["a"], "early")
+    net.advance(500)
+    return net
+
+
+def promote(net: Net, name: str, how: str = "command") -> World:
+    if how == "option":
+        net.restart(name, "none")
+    else:
+        run(net, net.worlds[name], "REPLICAOF", "NO", "ONE")
+    net.advance(200)
+    return net.worlds[name]
+
+
+def check_is_untouched(net: Net) -> None:
+    """Restart `a`, as production does some day. It must go on as the primary."""
+    net.heal()
+    net.advance(1000)
+    if net.worlds["a"].store.closed is None:
+        net.stop("a")
+    net.advance(1000)
+    primary = net.world("a", machine=net.worlds["a"].machine)
+    net.advance(1000)
+    assert primary.client()("SET", "k", "v") == OK
+
+
+@pytest.mark.parametrize("how", ["command", "option"])
+def test_a_primary_that_was_cut_off_is_deposed(net: Net, how: str) -> None:
+    old = net.worlds["a"]
+    net.cut(old, net.worlds["b"])
+    if how == "option":
+        net.stop("b")
+        net.cut(old, net.world("b", "none", machine=net.worlds["b"].machine))
+        net.advance(200)
+    else:
+        promote(net, "b")
+    write(net, old, "doomed")
+    net.heal()
+    net.advance(600)
+    assert "deposed" in old.client().error("SET", "k", "v")
+    assert keys_of(old) == [b"doomed", b"early"], "it only refuses"
+
+
+@pytest.mark.parametrize("silent_ms", [0, 3500])
+def test_a_primary_that_hangs_is_deposed(net: Net, silent_ms: int) -> None:
+    old, step = net.worlds["a"], net.step
+
+    def without_old() -> bool:
+        for wire in net.wires:
+            wire.is_paused = wire.host is old
+        return step()
+
+    del net.worlds["a"]
+    net.step, net.at = without_old, lambda port: old  # type: ignore[method-assign]
+    net.advance(silent_ms)
+    promote(net, "b")
+    net.advance(3500 - silent_ms)
+    del net.step, net.at
+    net.worlds["a"] = old
+    for wire in net.wires:
+        wire.resume()
+    net.advance(600)
+    assert "deposed" in old.client().error("SET", "k", "v")
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_restarted_primary_acknowledges_no_write(net: Net, restarts: bool) -> None:
+    net.stop("a")
+    promote(net, "b")
+    if restarts:
+        net.crash("b", 0.0, 1).node.leadership_source.node_id = b"another hostname"
+    client = start(net, "a", machine=net.worlds["a"].machine).client()
+    assert client("SET", "k", "v") is PENDING
+    net.advance(HOLD_MS + 100)
+    assert "deposed" in client.result().text
+
+
+@pytest.mark.parametrize("was_deposed", [False, True])
+def test_a_wiped_primary_serves_nothing(net: Net, was_deposed: bool) -> None:
+    net.stop("a")
+    promote(net, "b")
+    if was_deposed:
+        net.world("a", machine=net.worlds["a"].machine)
+        net.advance(1000)
+        net.stop("a")
+    wiped = start(net, "a", machine=MemoryEnv(seed=7))
+    net.advance(HOLD_MS - 100)
+    check_is_stopped(wiped)
+    run(net, wiped, "REPLICAOF", "b", port_of("b"))
+    net.advance(6000)
+    assert keys_of(wiped) == [b"early"] and not net.worlds["b"].env.exists(FILE)
+
+
+def test_a_replica_of_a_wiped_primary_goes_on_stopping_it_after_its_promotion(net: Net) -> None:
+    for seed in (7, 8):
+        net.stop("a")
+        wiped = net.world("a", machine=MemoryEnv(seed=seed))
+        net.advance(6000)
+        check_is_stopped(wiped)
+        promote(net, "b")
+
+
+@pytest.mark.parametrize("choice", ["follow", "promote", "promote another store"])
+def test_the_dialling_ends_once_the_operator_has_chosen(net: Net, choice: str) -> None:
+    net.stop("a")
+    new = promote(net, "b")
+    write(net, new, "later")
+    is_wiped = choice == "promote another store"
+    old = net.world("a", machine=MemoryEnv(seed=7) if is_wiped else net.worlds["a"].machine)
+    net.advance(1000)
+    run(net, old, "REPLICAOF", *(("b", port_of("b")) if choice == "follow" else ("NO", "ONE")))
+    net.advance(6000)
+    assert not new.env.exists(FILE) and reasons(old) == reasons(new) == []
+    assert keys_of(new) == [b"early", b"later"]
+    assert (b"later" in keys_of(old)) == (choice == "follow")
+
+
+@pytest.mark.parametrize("how", ["command", "option"])
+def test_a_replica_that_is_detached_leaves_its_primary_alone(net: Net, how: str) -> None:
+    staging = promote(net, "b", how)
+    write(net, staging, "test")
+    assert not staging.env.exists(FILE)
+    check_is_untouched(net)
+
+
+@pytest.mark.parametrize("change", [{"file": -1}, {"node": "00"}, {"what": 1}])
+def test_a_copy_of_a_replica_leaves_the_primary_alone(net: Net, change: dict[str, Any]) -> None:
+    net.stop("a")
+    env = net.worlds["b"].env
+    fields = read_fields(env, FILE)[0] or {}
+    file = env.open(FILE, write=True)
+    file.write(json.dumps(fields | change).encode().ljust(200), 0)
+    file.close()
+    promote(net, "b", "option")
+    check_is_untouched(net)
+
+
+def test_the_end_of_a_chain_leaves_a_primary_alone_that_it_has_never_reached(net: Net) -> None:
+    net.cut(net.world("c", "b"), net.worlds["a"])
+    net.advance(1000)
+    promote(net, "c")
+    check_is_untouched(net)
+
+
+def test_a_replica_that_was_pointed_at_its_sibling_deposes_the_primary(net: Net) -> None:
+    net.world("c", "a")
+    net.advance(1000)
+    net.stop("a")
+    run(net, net.worlds["b"], "REPLICAOF", "c", port_of("c"))
+    net.advance(1000)
+    promote(net, "b")
+    old = net.world("a", machine=net.worlds["a"].machine)
+    net.advance(600)
+    assert reasons(old) == ["deposed"]
+
+
+def test_a_replica_of_a_shard_has_no_predecessor() -> None:
+    net = Net()
+    net.world("a", cluster="new")
+    net.advance(2000)
+    replica = net.world("b", "a")
+    net.advance(2000)
+    assert state(replica) == "STREAMING" and not replica.env.exists(FILE)
