@@ -188,3 +188,43 @@ def test_a_replica_of_a_shard_has_no_predecessor() -> None:
     replica = net.world("b", "a")
     net.advance(2000)
     assert state(replica) == "STREAMING" and not replica.env.exists(FILE)
+
+
+def test_the_replicas_of_a_deposed_primary_follow_its_address_to_the_new_one(net: Net) -> None:
+    old, sibling = net.worlds["a"], net.world("c", "a")
+    net.advance(1000)
+    net.cut(old, net.worlds["b"])
+    new = promote(net, "b")
+    write(net, new, "later")
+    net.heal()
+    net.advance(1000)
+    assert "deposed" in state(sibling) and reasons(sibling) == ["upstream_down"]
+    net.at = lambda port: new  # type: ignore[method-assign]
+    net.advance(2000)
+    assert keys_of(sibling) == [b"early", b"later"]
+
+
+def test_a_write_that_waits_for_a_replica_is_in_doubt_once_the_primary_is_deposed(net: Net) -> None:
+    old = net.worlds["a"]
+    net.cut(old, net.worlds["b"])
+    write(net, old, "waiting")
+    old.node.replication.observe_epoch(7)
+    assert old.node.replication.hooks.given_up == [(0, old.store.last)]
+
+
+@pytest.mark.parametrize("trouble", ["refused", "silent"])
+def test_follow_with_the_same_address_dials_again_at_once(net: Net, trouble: str) -> None:
+    primary, replica = net.worlds["a"], net.worlds["b"]
+    if trouble == "refused":
+        stranger = net.world("c")
+        net.at = lambda port: stranger  # type: ignore[method-assign]
+        primary.node.replication.epoch_changed()
+    else:
+        net.cut(primary, replica)
+    net.advance(3500)
+    net.at = lambda port: primary  # type: ignore[method-assign]
+    write(net, primary, "later")
+    net.heal()
+    replica.client()("REPLICAOF", "a", port_of("a"))
+    net.settle()
+    assert keys_of(replica) == [b"early", b"later"]

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from marram.cluster.encoding import decode_hello, refusal_line
 from marram.cluster.replication.credentials import Secret
-from marram.cluster.replication.messages import BUCKET_RUN_ID, Code, Refusal
+from marram.cluster.replication.messages import BUCKET_RUN_ID, DEPOSED, Code, Refusal
 from marram.cluster.replication.primary import FeedOptions, Host, ReplicaFeed
 from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
@@ -77,6 +77,13 @@ def _refusal(role: Replication, known: int) -> Refusal | None:
     return None
 
 
+def _why_not_feeding(role: Replication) -> str:
+    if (stop := role.witnesses.stop) is not None:
+        return stop.text
+    # The refused replicas keep dialling, so they find the new primary if the address moves there.
+    return DEPOSED if role.deposed_by else ""
+
+
 def _host(role: Replication) -> Host:
     primary = role.address
     route: tuple[bytes, ...] = () if role.bucket_link is None else (BUCKET_RUN_ID,)
@@ -96,7 +103,7 @@ def _host(role: Replication) -> Host:
         epochs.ends(role.node.store.engine),
         source_of(role),
         verdicts_at(role),
-        "" if (stop := role.witnesses.stop) is None else stop.text,
+        _why_not_feeding(role),
         None if role.node.is_member else role.chosen_epoch,
         0 if role.node.is_member else role.opened_epoch,
         role.fed,

@@ -232,6 +232,7 @@ class ByOperator:
         self._check_may_follow()
         link = replication.upstream_connection
         if link is not None and (link.host, link.port) == (host, port):
+            link.redial()
             return Simple("OK Already connected to specified master")
         deferred = Deferred()
         upstream, was_primary = join_address(host, port), not replication.is_replica
@@ -450,7 +451,6 @@ class ByOperator:
         is_higher = epoch > max(self._store.epoch, replication.deposed_by)
         if replication.is_replica or replication.is_changing or not is_higher:
             return
-        replication.deposed_by = epoch
         _logger.error(
             "%s is deposed as the primary of epoch %d, because a replica knows of epoch %d. It "
             "takes no more writes. REPLICAOF host port makes it follow the new primary",
@@ -458,7 +458,7 @@ class ByOperator:
             self._store.epoch,
             epoch,
         )
-        replication.update_refusals()
+        replication.depose(epoch)
         record = partial(write_record, self._store.env, self._store.directory, Record("", epoch))
         replication.work.do(partial(self._record_change, record), self._recorded)
 

@@ -27,6 +27,7 @@ _REMEDIES: Final = {
         "Point it at the newest primary; if it was restored from a backup of this one, start it "
         "with another, empty directory"
     ),
+    "BEHIND: the primary was deposed": "Point it at the new primary with `marram follow`",
     "FOREIGN_STORE": (
         "Its data is not that server's. If the primary has lost its disk, `marram promote` the "
         "newest replica, and start the old primary as a replica, with an empty directory. "

@@ -499,6 +499,15 @@ class Replication:
         """A link has shown that another server knows of a higher epoch."""
         self._source.observe_epoch(epoch)
 
+    def depose(self, epoch: int) -> None:
+        """Refuse writes and replicas, because another server has begun this higher epoch."""
+        self.deposed_by = epoch
+        self.update_refusals()
+        # Without its links, the default level would acknowledge the writes that wait for them.
+        if self._store.has_uncommitted:
+            self.hooks.give_up(0, self._store.last)
+        self._restart_links("another epoch")
+
     def stop_changed(self) -> None:
         """Called when `serves_nothing` has changed: end the links, and notify the clients."""
         self.update_refusals()
