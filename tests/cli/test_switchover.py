@@ -18,6 +18,7 @@ import pytest
 
 import marram
 from marram.cli.cluster import switchover
+from marram.cluster.replication.messages import Code
 from marram.errors import ConnectionLost
 from marram.foundation.protocol.replies import OK
 from tests.cli.running import Cli, Done
@@ -277,6 +278,32 @@ def test_a_primary_without_a_resp_port_is_not_taken_for_dead(
         assert "has no RESP port" in site.promote(new).error
     old.stop()
     assert site.promote(new).code == 0
+
+
+@pytest.mark.parametrize("cause", ["dropped", "refused", "deposed"])
+def test_a_replica_that_may_lack_writes_is_promoted_only_by_force(
+    site: Installation, cause: str
+) -> None:
+    old, new = site.pair(min_acks="auto")
+    until(lambda: new.server.node.replication.upstream_connection.follower.are_syncs_awaited)
+    role = old.server.node.replication
+    if cause == "deposed":
+        old.call(lambda _: role.observe_epoch(7))
+    elif cause == "refused":
+        old.call(lambda it: it.node.replication.replica_connections[0].stop(Code.FAILED, "test"))
+        old.stop()
+    else:
+
+        def drop_and_crash(_: object) -> None:
+            role.replica_connections[0].await_syncs(False)
+            role.is_changing = True
+            role.replica_connections[0].lost()
+
+        old.call(drop_and_crash)
+        old.stop()
+    until(lambda: info(new)["may_lack_writes"])
+    assert "--force" in site.promote(new).error and info(new)["role"] == "slave"
+    assert site.promote(new, "--force").code == 0
 
 
 def test_a_server_with_another_store_at_the_primarys_address_is_left_alone(

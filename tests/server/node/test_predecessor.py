@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from marram.foundation.protocol.replies import OK
+from marram.server.replication.figures import fields
 from marram.server.replication.record import read_fields
 from tests.server.node.harness import PENDING, World
 from tests.server.node.replicas import Net, port_of, state
@@ -154,9 +155,9 @@ def test_a_replica_that_is_detached_leaves_its_primary_alone(net: Net, how: str)
 def test_a_copy_of_a_replica_leaves_the_primary_alone(net: Net, change: dict[str, Any]) -> None:
     net.stop("a")
     env = net.worlds["b"].env
-    fields = read_fields(env, FILE)[0] or {}
+    known = read_fields(env, FILE)[0] or {}
     file = env.open(FILE, write=True)
-    file.write(json.dumps(fields | change).encode().ljust(200), 0)
+    file.write(json.dumps(known | change).encode().ljust(200), 0)
     file.close()
     promote(net, "b", "option")
     check_is_untouched(net)
@@ -228,3 +229,48 @@ def test_follow_with_the_same_address_dials_again_at_once(net: Net, trouble: str
     replica.client()("REPLICAOF", "a", port_of("a"))
     net.settle()
     assert keys_of(replica) == [b"early", b"later"]
+
+
+def why_behind(world: World) -> str:
+    return str(fields(world.node.replication)["may_lack_writes"])
+
+
+@pytest.mark.parametrize("end", ["crash", "stop", "probation"])
+def test_a_replica_knows_that_its_primary_has_stopped_waiting_for_it(net: Net, end: str) -> None:
+    primary, replica = net.worlds["a"], net.worlds["b"]
+    net.unsynced.add(replica)
+    write(net, primary, "alone")
+    net.advance(1500)
+    net.unsynced.clear()
+    net.advance(6000 if end == "probation" else 100)
+    if end == "stop":
+        net.stop("a")
+    else:
+        net.cut(primary, replica)
+    net.advance(500)
+    assert bool(why_behind(replica)) == (end == "crash")
+
+
+def test_a_replica_that_is_awaited_lacks_no_acknowledged_write(net: Net) -> None:
+    write(net, net.worlds["a"], "later")
+    net.cut(net.worlds["a"], net.worlds["b"])
+    net.advance(16_000)
+    assert why_behind(net.worlds["b"]) == ""
+
+
+def test_a_replica_knows_that_it_is_refused_or_has_not_caught_up(net: Net) -> None:
+    net.stop("b")
+    primary = net.restart("a", max_replicas=0)
+    write(net, primary, "alone")
+    replica = net.world("b", machine=net.worlds["b"].machine)
+    net.advance(200)
+    net.stop("a")
+    net.advance(1000)
+    assert why_behind(replica).startswith("BUSY")
+    net.world("a", machine=primary.machine)
+    net.delay_ms = lambda: 100
+    while why_behind(replica).startswith("BUSY"):
+        net.advance(50)
+    assert "writes behind" in why_behind(replica)
+    net.advance(1000)
+    assert why_behind(replica) == ""

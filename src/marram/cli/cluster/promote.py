@@ -20,7 +20,8 @@ from marram.errors import Error
 @click.option(
     "--force",
     is_flag=True,
-    help="Leave the old primary alone, even if it answers. Writes that only it has are lost.",
+    help="Promote at once, and leave a primary alone that answers. Writes that this replica lacks "
+    "are lost.",
 )
 def promote(location: Location, as_json: bool, force: bool) -> None:
     """Make a replica the primary.
@@ -33,7 +34,8 @@ def promote(location: Location, as_json: bool, force: bool) -> None:
     servers at it with `marram follow`. Writes that the old primary acknowledged and this replica
     lacks are lost to readers; the old primary saves them to a diverged-*.log file when it follows.
     So promote the replica with the newest history_mark (INFO replication), by epoch and then
-    sequence. See docs/replication.md.
+    sequence. A replica that knows that it may lack such writes needs --force. The old primary
+    refuses writes once the new one reaches it. See docs/replication.md.
 
     On a primary this command changes nothing, with two exceptions. If it was deposed, it accepts
     writes again. If it refuses a replica for having writes that it has lost itself, that replica

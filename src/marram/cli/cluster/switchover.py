@@ -81,20 +81,21 @@ def switch_over(replica: Target) -> Outcome | None:
     """Make a replica the primary in place of its own primary.
 
     Returns None, and has changed nothing, if no primary serves this server's history.
-    Raises Error, whose text says which server is the primary.
+    Raises Error, whose text says which server is the primary, or that the replica may lack writes.
     """
     with ExitStack() as stack:
         new = _Server(replica, stack)
         try:
-            old = _find_primary(new)
-            if old is None:
-                return None
-            host = _host_of(new, old)
-            if old.info()["role"] == "master":
-                _catch_up(old, new)
-                _pause_until_equal(old, new)
+            if (old := _find_primary(new)) is not None:
+                host = _host_of(new, old)
+                if old.info()["role"] == "master":
+                    _catch_up(old, new)
+                    _pause_until_equal(old, new)
         except Error as error:
             raise InvalidArgument(f"no role was changed: {error}. {_WAYS_OUT}") from error
+        if old is None:
+            _check_lacks_nothing(new)
+            return None
         with _uninterrupted():
             others = _replicas_in(old.info())
             outcome = Outcome(_exchange_roles(old, new, host), old.address)
@@ -184,6 +185,17 @@ def _find_primary(new: _Server) -> _Server | None:
         raise ConnectionLost(f"the replica hears its primary, but another server is at {address}")
     has_given_up = theirs["deposed_by_epoch"] or theirs["reads_refused"].startswith(_SERVES_NOTHING)
     return old if is_ours and not has_given_up else None
+
+
+def _check_lacks_nothing(new: _Server) -> None:
+    """Raise InvalidArgument if a replica knows that it may lack acknowledged writes."""
+    why = new.info().get("may_lack_writes")
+    if why and not new.is_in_cluster:
+        raise InvalidArgument(
+            f"no role was changed: this replica may lack acknowledged writes ({why}). Let it catch "
+            "up with the present primary, or promote a replica with a newer history_mark. --force "
+            "promotes this replica without those writes"
+        )
 
 
 def _is_dialling(replica: Info) -> bool:

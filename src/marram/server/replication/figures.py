@@ -53,6 +53,7 @@ def fields(replication: Replication) -> dict[str, Any]:
             "links_to_primary": 0 if link is None else len(link.follower.route),
             "link_state": upstream["state"],
             "link_trouble": _line(upstream["trouble"]),
+            "may_lack_writes": "" if link is None else _line(link.follower.why_behind),
             "lag_positions": upstream["lag_positions"],
             "lag_bytes": upstream["lag_bytes"],
             "lag_seconds": f"{upstream['lag_seconds']:.3f}",

@@ -501,12 +501,14 @@ class Replication:
 
     def depose(self, epoch: int) -> None:
         """Refuse writes and replicas, because another server has begun this higher epoch."""
+        from marram.cluster.replication.messages import DEPOSED
+
         self.deposed_by = epoch
         self.update_refusals()
         # Without its links, the default level would acknowledge the writes that wait for them.
         if self._store.has_uncommitted:
             self.hooks.give_up(0, self._store.last)
-        self._restart_links("another epoch")
+        self._restart_links(DEPOSED)
 
     def stop_changed(self) -> None:
         """Called when `serves_nothing` has changed: end the links, and notify the clients."""
