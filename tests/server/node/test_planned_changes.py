@@ -118,6 +118,24 @@ def test_a_primary_that_becomes_a_replica_closes_its_subscribers(net: Net) -> No
     assert not (stays.closed or operator.closed)
 
 
+@pytest.mark.parametrize("command", ["PUBLISH", "SPUBLISH"])
+def test_a_former_primary_refuses_publishers_until_it_leads_again(net: Net, command: str) -> None:
+    old, new = pair(net)
+    publisher = old.client()
+    assert new.client()(command, "news", "m") == 0, "as in Redis, a replica accepts them"
+    new.client()("REPLICAOF", "NO", "ONE")
+    old.client()("REPLICAOF", "b", port_of("b"))
+    net.advance(200)
+    assert publisher.error(command, "news", "m").startswith("READONLY this is a replica")
+    old.client()("REPLICAOF", "NO", "ONE")
+    net.settle()
+    assert publisher(command, "news", "m") == 0
+    old.node.replication.observe_epoch(old.store.epoch + 1)
+    net.settle()
+    assert "deposed" in publisher.error(command, "news", "m")
+    assert "deposed" in net.restart("a").client().error(command, "news", "m")
+
+
 def test_a_replica_without_its_first_copy_cannot_be_promoted(net: Net) -> None:
     replica = net.world("b", "a")
     assert "--replica-of none" in replica.client().error("REPLICAOF", "NO", "ONE")

@@ -69,6 +69,13 @@ def _check_gets_messages(context: Context) -> None:
         )
 
 
+def _check_reaches_subscribers(context: Context) -> None:
+    """Raise CommandError at a former primary, where a client that only publishes would stay."""
+    replication = context.node.replication
+    if replication.is_superseded:
+        raise CommandError(replication.write_refusal)
+
+
 def _change(
     context: Context, verb: bytes, names: Sequence[bytes], change: Callable[[Session, bytes], None]
 ) -> Reply:
@@ -97,11 +104,13 @@ def _left(session: Session, is_sharded: bool) -> int:
 
 def _publish(context: Context, args: Args) -> Reply:
     """PUBLISH channel message: the number of receivers."""
+    _check_reaches_subscribers(context)
     return context.publish(args[1], args[2])
 
 
 def _spublish(context: Context, args: Args) -> Reply:
     """SPUBLISH channel message: the number of receivers."""
+    _check_reaches_subscribers(context)
     return context.publish(args[1], args[2], is_sharded=True)
 
 

@@ -181,6 +181,7 @@ class ByOperator:
         elif not replication.deposed_by:
             self._lead()
         else:
+            replication.is_superseded = True
             replication.update_refusals()
 
     def tick(self, now_ns: int, *, has_checked: bool) -> None:

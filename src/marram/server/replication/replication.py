@@ -133,6 +133,8 @@ class Replication:
         self.is_stopping: bool = False
         self.deposed_by: int = 0
         """The higher epoch that has deposed this primary; 0 if there is none."""
+        self.is_superseded: bool = False
+        """Whether this primary was deposed, or has stepped down after it had replicas."""
         self.refused_replicas: dict[bytes, str] = {}
         """The names of the replicas that have writes which this primary has lost, by node id."""
         self.replaced: str = ""
@@ -381,6 +383,7 @@ class Replication:
         self.look_for_audience()
         if not store.read_only:
             store.follow()
+            self.is_superseded |= bool(self.fed) and not self.node.is_member
             self._cut_off.begin()
             self._opened_at = store.last
             # A shard never loses a committed write, but an operator may promote any replica.
@@ -465,7 +468,7 @@ class Replication:
         self.node.begin_turn()
         # Refresh the time that replicas are sent, or their clocks would jump back.
         self._sent_time_ms = self._store.now_ms()
-        self.deposed_by = 0
+        self.deposed_by, self.is_superseded = 0, False
         self._opened_at = self._store.last
         self._awaits_commit = self._needs_acks
         self.levels.begin(rules(self._store.last), is_auto=self._has_default_level)
@@ -503,7 +506,7 @@ class Replication:
         """Refuse writes and replicas, because another server has begun this higher epoch."""
         from marram.cluster.replication.messages import DEPOSED
 
-        self.deposed_by = epoch
+        self.deposed_by, self.is_superseded = epoch, True
         self.update_refusals()
         # Without its links, the default level would acknowledge the writes that wait for them.
         if self._store.has_uncommitted:
