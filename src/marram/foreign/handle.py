@@ -23,7 +23,7 @@ from marram.api.client.aio_remote import AsyncRemoteDB
 from marram.api.client.calls import Slices
 from marram.api.client.schemes import is_postgres
 from marram.api.handles.acks import Acks, checked_acks
-from marram.api.handles.bypasses import check_write
+from marram.api.handles.bypasses import OPEN, check_write, note_read
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.job_steps import JobSteps
 from marram.api.handles.loading import Portion
@@ -106,6 +106,8 @@ class AsyncForeignDB(AsyncRemoteDB):
     async def get(
         self, key: bytes, default: Any = None, *, at_least: Position | None = None
     ) -> Any:
+        if OPEN:
+            note_read(self, key)
         key = to_bytes(key, "key")
         if at_least is None:
             value = value_of(await self._keys.row(key))

@@ -21,7 +21,7 @@ from marram.api.embedded.db import DB
 from marram.api.embedded.worker import Worker, run_in_thread
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_watch import AsyncSource
-from marram.api.handles.bypasses import check_write
+from marram.api.handles.bypasses import OPEN, check_write, note_read
 from marram.api.handles.watch import OnQuiet, ignore_quiet
 from marram.commands.steps import Argument, Result, Step
 from marram.errors import Closed, Error
@@ -83,6 +83,8 @@ class AsyncSharedDB(AsyncForwarding):
     async def get(
         self, key: bytes, default: Any = None, *, at_least: Position | None = None
     ) -> Any:
+        if OPEN:
+            note_read(self, key)
         return await self._forward(lambda db: db.get(key, default, at_least=at_least))
 
     async def put(
@@ -98,6 +100,8 @@ class AsyncSharedDB(AsyncForwarding):
         await self._forward(lambda db: db.put(key, value, ttl, keep_ttl=keep_ttl, acks=acks), acks)
 
     async def contains(self, key: bytes) -> bool:
+        if OPEN:
+            note_read(self, key)
         return await self._forward(lambda db: db.contains(key))
 
     def cached(self, key: bytes) -> bytes | None:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from marram.api.embedded.transaction import HeldLock
 from marram.api.handles.acks import Acks
-from marram.api.handles.bypasses import OPEN, check_write
+from marram.api.handles.bypasses import OPEN, check_write, note_read
 from marram.api.handles.conditional import Outcome, Values
 from marram.errors import Closed
 from marram.foundation.arguments import LOCK_WAIT_S, Columns, Duration, lock_wait_ms
@@ -97,6 +97,8 @@ class SharedKeyMethods:
         Raises InvalidType if the key is not bytes, and WrongType if the key holds a collection,
         such as a hash or a list.
         """
+        if _open_blocks:
+            note_read(self, key)
         local = self._local
         if local is not None and at_least is None:
             if (

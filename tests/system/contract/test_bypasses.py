@@ -259,20 +259,73 @@ def test_a_job_is_not_completed_beside_a_block_that_may_still_fail(db, block):
     in_one_task(db, program)
 
 
-def test_a_key_that_a_view_reads_beside_a_transaction_loses_no_update(db):
-    async def program(db):
-        money, attempts = db.dict("{t}", int), []
+def contains(thing, key):
+    return thing.contains(key) if hasattr(thing, "contains") else key in thing
 
-        async def deposit(t):
-            await done(money.on(t).get("bob"))
-            ada, _ = await done(money.get_many(["ada", "only read"]))
-            attempts.append(ada)
+
+# Each of these reads the key K, which is also "k" of the view.
+READS = {
+    "get": lambda db, view: done(db.get(K)),
+    "get_many": lambda db, view: done(db.get_many([K, b"{t}only read"])),
+    "contains": lambda db, view: done(contains(db, K)),
+    "scan": lambda db, view: rows(db.scan(b"{t}")),
+    "scan_chunks": lambda db, view: rows(db.scan_chunks(b"{t}")),
+    "a view's get": lambda db, view: done(view.get("k")),
+    "a view's get_many": lambda db, view: done(view.get_many(["k"])),
+    "a view's contains": lambda db, view: done(contains(view, "k")),
+    "a view's items": lambda db, view: rows(view.items()),
+}
+
+
+def test_a_read_beside_a_transaction_loses_no_update_of_another_writer(db):
+    async def attempts_with(db, read):
+        attempts = []
+
+        async def body(t):
+            await done(t.get(b"{t}other"))
+            attempts.append(await read(db, db.typed(str, int, "{t}")))
             async with Entered(db.batch()) as beside:
-                money.on(beside).put("ada" if len(attempts) == 1 else "only read", 100)
-            money.on(t).put("ada", (ada or 0) + 1)
+                beside.put(K if len(attempts) == 1 else b"{t}only read", b"100")
+            t.put(K, b"1")
 
-        await done(db.run(deposit, 2))
-        assert await done(money.get("ada")) == 101
+        await done(db.run(body, 2))
+        return len(attempts)
+
+    async def program(db):
+        for name, read in READS.items():
+            assert await attempts_with(db, read) == 2, name
+
+    in_one_task(db, program)
+
+
+def test_a_read_beside_a_transaction_loses_no_write_of_that_transaction(db):
+    async def program(db):
+        view = db.typed(str, int, "{t}")
+        for read in READS.values():
+            async with Entered(db.transaction()) as t:
+                await done(t.get(K))
+                t.put(K, b"70")
+                await read(db, view)
+                t.put(b"{t}other", b"1")
+                with pytest.raises(marram.InvalidArgument, match="own earlier write"):
+                    t.put(K, b"70")
+                await done(view.on(t).increment("k", -30))
+            assert await done(db.get(K)) == b"40"
+
+    in_one_task(db, program)
+
+
+def test_a_read_before_a_transactions_first_access_loses_no_update(db):
+    async def program(db):
+        async def body(t):
+            before = int(await done(db.get(K, b"0")))
+            async with Entered(db.batch()) as beside:
+                beside.put(K, b"100")
+            t.put(K, b"%d" % (before + 1))
+
+        with pytest.raises((marram.Conflict, marram.InvalidArgument)):
+            await inside(db, "transaction", body)
+        assert await done(db.get(K)) == b"100"
 
     in_one_task(db, program)
 

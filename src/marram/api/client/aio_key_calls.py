@@ -24,7 +24,7 @@ from marram.api.client.refresh import refresh_if_due
 from marram.api.client.router import Transport
 from marram.api.client.step_calls import is_declined, may_ask, step_call
 from marram.api.handles.acks import Acks
-from marram.api.handles.bypasses import check_write
+from marram.api.handles.bypasses import OPEN, check_write, note_read
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.counting import added
 from marram.api.handles.writes import KEEP_TTL
@@ -52,6 +52,8 @@ class AsyncKeyCalls(AsyncRemoteDB):
     async def get(
         self, key: bytes, default: Any = None, *, at_least: Position | None = None
     ) -> Any:
+        if OPEN:
+            note_read(self, key)
         near, key = self._home.near, to_bytes(key, "key")
         if not key:
             # The empty key is always missing. A server would refuse it.

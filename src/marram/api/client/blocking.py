@@ -19,6 +19,7 @@ from marram.api.client.run_sync import block_on, each
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_readers import AsyncReader
 from marram.api.handles.aio_watch import AsyncSource
+from marram.api.handles.bypasses import OPEN, note_read
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.job_steps import JobKeys, JobSteps
 from marram.api.handles.loading import Portion
@@ -65,6 +66,8 @@ class BlockingDB(RemoteDB):
         return self._max_connections
 
     def get(self, key: bytes, default: Any = None, *, at_least: Position | None = None) -> Any:
+        if OPEN:
+            note_read(self, key)
         return block_on(self._db.get(key, default, at_least=at_least))
 
     def put(
@@ -249,6 +252,10 @@ class BlockingReader(Reader):
     @property
     def position(self) -> Position:
         return self._reader.position
+
+    @property
+    def has_begun(self) -> bool:
+        return self._reader.has_begun
 
     def get(self, key: bytes) -> bytes | None:
         return block_on(self._reader.get(key))

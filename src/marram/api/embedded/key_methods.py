@@ -22,7 +22,7 @@ from functools import partial
 from typing import Any, TypeVar, overload
 
 from marram.api.handles.acks import Acks
-from marram.api.handles.bypasses import OPEN, check_write
+from marram.api.handles.bypasses import OPEN, check_write, note_read
 from marram.errors import Behind, InvalidArgument, Moved, Reentered, StoreFailed, StoreFull
 from marram.foundation.arguments import (
     Duration,
@@ -118,6 +118,8 @@ class KeyMethods:
         Raises InvalidType if the key is not bytes, and WrongType if the key holds a collection,
         such as a hash or a list.
         """
+        if _open_blocks:
+            note_read(self, key)
         if at_least is not None:
             self._check_reached(at_least)
         return self._get(key, default)

@@ -32,7 +32,7 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from marram.api.embedded.key_methods import KeyMethods
-from marram.api.handles.bypasses import OPEN, check_write
+from marram.api.handles.bypasses import OPEN, check_write, note_read
 from marram.foundation.coding.position import Position
 from marram.foundation.env import uninterrupted
 from marram.foundation.env.api import Env
@@ -128,6 +128,8 @@ else:
 
         @wraps(KeyMethods.get)
         def get(self, key: bytes, default: Any = None, *, at_least: Position | None = None) -> Any:
+            if OPEN:
+                note_read(self, key)
             if at_least is not None:
                 self._check_reached(at_least)
             if type(self._writer.engine) is MemoryEngine:

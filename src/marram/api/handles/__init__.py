@@ -13,6 +13,7 @@ Their parts:
 
     writes.py               what batches and transactions collect
     bypasses.py             refuses a write inside a block that is not part of it
+    beside.py               keeps a read beside a transaction from losing an update
     callers.py              whether a call comes from the thread, task or block of an earlier one
     places.py               refuses on(t) and on=t for a transaction of another store
     pending.py              how a transaction's scans show its own writes

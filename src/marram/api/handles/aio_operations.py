@@ -25,7 +25,7 @@ from marram.api.handles.acks import Acks, checked_acks
 from marram.api.handles.aio_operators import AsyncHandleOperators
 from marram.api.handles.aio_readers import AsyncBatch, AsyncReader, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.awaitables import Opening
-from marram.api.handles.bypasses import check_write
+from marram.api.handles.bypasses import OPEN, check_write, note_read, note_scan
 from marram.api.handles.conditional import Outcome, Values, checked_steps, checked_values
 from marram.api.handles.counting import added, check_step
 from marram.api.handles.loading import Items
@@ -288,6 +288,8 @@ class AsyncOperations(AsyncHandleOperators):
         The values need not be from one point in time; use snapshot() for that.
         """
         wanted = [key if type(key) is bytes else to_bytes(key, "key") for key in keys]
+        for key in wanted if OPEN else ():
+            note_read(self, key)
         return await self._get_many(wanted, at_least)
 
     async def put_many(
@@ -405,6 +407,8 @@ class AsyncOperations(AsyncHandleOperators):
         next page. The key need not exist.
         """
         wanted = checked_scan(prefix, start, stop, reverse, limit, self._chunk_rows, False, after)
+        if OPEN:
+            note_scan(self, wanted.start, wanted.stop)
         return async_rows(self._chunks(wanted, at_least))
 
     def scan_chunks(
@@ -425,6 +429,8 @@ class AsyncOperations(AsyncHandleOperators):
         """
         chunk = self._chunk_rows if chunk is None else chunk
         wanted = checked_scan(prefix, start, stop, reverse, limit, chunk, after=after)
+        if OPEN:
+            note_scan(self, wanted.start, wanted.stop)
         return self._chunks(wanted, at_least)
 
     def watch(

@@ -24,6 +24,7 @@ from marram.api.handles.aio_operators import (
     AsyncSnapshotOperators,
     AsyncTransactionOperators,
 )
+from marram.api.handles.beside import ReadsBeside
 from marram.api.handles.bypasses import Block, Statement, check_write, notes_statement
 from marram.api.handles.pending import Overlay
 from marram.api.handles.places import Placed
@@ -62,6 +63,11 @@ class AsyncReader(ABC):
     def limits(self) -> Limits:
         """The longest key and value that a transaction accepts."""
         return ANY_SIZE
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the position is fixed. With several shards, the first read fixes it."""
+        return True
 
     @property
     @abstractmethod
@@ -150,7 +156,7 @@ class AsyncBatch(BatchWrites):
     async def __aenter__(self) -> Self:
         self._db._check_open()
         if self._block is None and self._writes is not None:
-            self._block = Block(self._db, "batch", self._statement)
+            self._block = Block(self._db, None, self._statement)
         return self
 
     @notes_statement
@@ -299,6 +305,7 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
     __slots__ = (
         "__weakref__",
         "_awaits_marker",
+        "_beside",
         "_block",
         "_db",
         "_done",
@@ -329,6 +336,7 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         # discarded.
         self._shows_writes = True
         self._is_guarded = is_guarded
+        self._beside: ReadsBeside | None = None
         self._block: Block | None = None
         self._statement: Statement | None = None
 
@@ -340,6 +348,8 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         keep_ttl: keep the time to live that the key has. That counts as reading the key.
         """
         self._check_writable()
+        if self._beside is not None and self._beside.stale:
+            self._beside.check_put(to_bytes(key, "key"))
         self._done.put(key, value, ttl, keep_ttl)
 
     def delete(self, key: bytes) -> None:
@@ -365,11 +375,9 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         try:
             self._has_ended, self._has_failed, self._shows_writes = True, True, False
             self._end_block()
-            if self._block is not None and self._done.writes:
+            if self._beside is not None and self._done.writes:
                 check_write(self._db)
-                for key in self._block.reads:
-                    if key in self._done.written.newest:
-                        self._done.keys[key] = None
+                self._beside.add_checks()
             await self._reader.commit(self._done)
             self._has_failed, self._shows_writes = False, True
         except Conflict:
@@ -406,7 +414,8 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
 
     def _begin_block(self) -> None:
         if self._block is None and not self._has_ended:
-            self._block = Block(self._db, "transaction", self._statement)
+            self._beside = ReadsBeside(self._done, self._reader)
+            self._block = Block(self._db, self._beside, self._statement)
 
     def _end_block(self) -> None:
         if self._block is not None:
@@ -424,6 +433,8 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
     async def _value(self, key: bytes) -> bytes | None:
         done = self._done
         if self._shows_writes and key in done.written.newest:
+            if self._beside is not None:
+                self._beside.stale.discard(key)
             return done.written.newest[key]
         done.keys[key] = None
         return await self._reader.get(key)
@@ -431,12 +442,16 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
     async def _values(self, keys: list[bytes]) -> list[bytes | None]:
         """Like get() for each key, in one call of the store."""
         written = self._done.written.newest if self._shows_writes else {}
+        if self._beside is not None:
+            self._beside.stale.difference_update(keys)
         stored = [key for key in dict.fromkeys(keys) if key not in written]
         self._done.keys.update(dict.fromkeys(stored))
         found = dict(zip(stored, await self._reader.get_many(stored), strict=True))
         return [written[key] if key in written else found[key] for key in keys]
 
     def _chunks(self, wanted: Scan) -> AsyncChunks:
+        if self._beside is not None:
+            self._beside.stale.clear()
         chunks = self._reader.overlaid_chunks(wanted, self._done.written.overlay())
         return _AsyncRecorded(chunks, wanted, self._done.ranges)
 

@@ -16,8 +16,7 @@ ExitStack, and it guards its store, through every handle and keyspace. These wri
 * The commit of a batch. That is how a program writes beside a block. The commit of a nested block
   of a transaction is refused, because programs expect it to join the outer one.
 
-A view's read that bypasses a transaction goes on too. But if the transaction writes that key, its
-commit checks the key, so that `view.on(t)[key] = view[key] + 1` loses no update.
+A read that bypasses a transaction goes on too, but is noted, so that it loses no update (beside.py).
 
 Rule check-each-write: each method of a handle that writes calls check_write() before it changes
 anything or waits, on the caller's thread or task. The hottest ones first test OPEN, which is empty
@@ -38,9 +37,11 @@ from types import FrameType, MethodType
 from typing import Final, Protocol, TypeAlias, TypeVar
 from weakref import ref
 
+from marram.api.handles.beside import ReadsBeside
 from marram.api.handles.callers import BlockCaller, is_in, stack
 from marram.api.handles.places import Placed, is_same_store
 from marram.errors import InvalidArgument
+from marram.foundation.arguments import to_bytes
 from marram.foundation.env.forks import fork_count
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -62,17 +63,16 @@ _entered: Final[ContextVar[tuple[ref[Block], ...]]] = ContextVar("marram_blocks"
 class Block(BlockCaller):
     """An open block. It begins on the caller's thread or task, and lasts until end().
 
-    reads: the keys that views have read beside it.
+    reads: the reads beside a transaction; None for a batch.
     """
 
-    __slots__ = ("__weakref__", "_db", "_forks", "_kind", "_ref", "_same", "_statement", "reads")
+    __slots__ = ("__weakref__", "_db", "_forks", "_ref", "_same", "_statement", "reads")
 
-    def __init__(self, db: Placed, kind: str, statement: Statement | None) -> None:
-        """kind: "transaction" or "batch". statement: the block also ends with it."""
+    def __init__(self, db: Placed, reads: ReadsBeside | None, statement: Statement | None) -> None:
+        """statement: the block also ends with it."""
         super().__init__()
         self._db = db
-        self._kind = kind
-        self.reads: set[bytes] = set()
+        self.reads = reads
         # For each place of another handle that has written, this says whether it is the same store.
         self._same: dict[str, bool] = {}
         # hasattr() binds __exit__() too, and leaves a reference that is dead already.
@@ -105,7 +105,7 @@ class Block(BlockCaller):
             and self.is_inside()
             and not _is_in_hook()
         ):
-            kind, name = self._kind, self._kind[0]
+            kind, name = ("batch", "b") if self.reads is None else ("transaction", "t")
             raise InvalidArgument(
                 f"this write is inside a {kind}, but not part of it, so it would stay if the "
                 f"{kind} failed; nothing was changed. To join the {kind} `{name}`, write "
@@ -157,12 +157,20 @@ def check_write(db: Placed) -> None:
                 block.check(db)
 
 
-def note_read(db: object, key: bytes) -> None:
-    """Note a view's read in the caller's blocks, unless `db` is a transaction or a snapshot."""
-    if place := getattr(db, "_place", None):
-        for each in _entered.get():
-            if (block := each()) is not None and each in OPEN and block._db._place == place:
-                block.reads.add(key)
+def note_read(db: Placed, key: bytes) -> None:
+    """Note a handle's read of a key in the caller's transactions. The caller tests OPEN first."""
+    if _entered.get():
+        key = to_bytes(key, "key")
+        note_scan(db, key, key + b"\0")
+
+
+def note_scan(db: Placed, start: bytes, stop: bytes | None) -> None:
+    """Like note_read(), for the values in [start, stop)."""
+    for each in _entered.get():
+        if (block := each()) is not None and each in OPEN and block.reads is not None:
+            place, keyspace = db._place
+            if keyspace == block._db._place[1] and block._guards(place):
+                block.reads.note(start, stop, is_inside=block.is_inside())
 
 
 def _is_written_by(modules: tuple[str, ...]) -> bool:

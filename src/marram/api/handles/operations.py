@@ -23,7 +23,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks, checked_acks
-from marram.api.handles.bypasses import check_write
+from marram.api.handles.bypasses import OPEN, check_write, note_read, note_scan
 from marram.api.handles.conditional import Outcome, Values, checked_steps, checked_values
 from marram.api.handles.counting import added, check_step
 from marram.api.handles.loading import Items
@@ -284,6 +284,8 @@ class Operations(HandleOperators):
         The values need not be from one point in time; use snapshot() for that.
         """
         wanted = [key if type(key) is bytes else to_bytes(key, "key") for key in keys]
+        for key in wanted if OPEN else ():
+            note_read(self, key)
         return self._get_many(wanted, at_least)
 
     def put_many(self, items: Items, ttl: Duration | None = None, *, acks: int | Acks = 0) -> None:
@@ -399,6 +401,8 @@ class Operations(HandleOperators):
         next page. The key need not exist.
         """
         wanted = checked_scan(prefix, start, stop, reverse, limit, self._chunk_rows, False, after)
+        if OPEN:
+            note_scan(self, wanted.start, wanted.stop)
         return rows(self._chunks(wanted, at_least))
 
     def scan_chunks(
@@ -419,6 +423,8 @@ class Operations(HandleOperators):
         """
         chunk = self._chunk_rows if chunk is None else chunk
         wanted = checked_scan(prefix, start, stop, reverse, limit, chunk, after=after)
+        if OPEN:
+            note_scan(self, wanted.start, wanted.stop)
         return self._chunks(wanted, at_least)
 
     def watch(

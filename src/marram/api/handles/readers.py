@@ -20,6 +20,7 @@ from itertools import islice
 from typing import Final, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks
+from marram.api.handles.beside import ReadsBeside
 from marram.api.handles.bypasses import Block, Statement, check_write, notes_statement
 from marram.api.handles.operators import (
     HandleOperators,
@@ -63,6 +64,11 @@ class Reader(ABC):
     def limits(self) -> Limits:
         """The longest key and value that a transaction accepts."""
         return ANY_SIZE
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the position is fixed. With several shards, the first read fixes it."""
+        return True
 
     @property
     @abstractmethod
@@ -149,7 +155,7 @@ class Batch(BatchWrites):
     def __enter__(self) -> Self:
         self._db._check_open()
         if self._block is None and self._writes is not None:
-            self._block = Block(self._db, "batch", self._statement)
+            self._block = Block(self._db, None, self._statement)
         return self
 
     @notes_statement
@@ -298,6 +304,7 @@ class Transaction(_Reads, TransactionOperators):
     __slots__ = (
         "__weakref__",
         "_awaits_marker",
+        "_beside",
         "_block",
         "_db",
         "_done",
@@ -328,6 +335,7 @@ class Transaction(_Reads, TransactionOperators):
         # discarded.
         self._shows_writes = True
         self._is_guarded = is_guarded
+        self._beside: ReadsBeside | None = None
         self._block: Block | None = None
         self._statement: Statement | None = None
 
@@ -339,6 +347,8 @@ class Transaction(_Reads, TransactionOperators):
         keep_ttl: keep the time to live that the key has. That counts as reading the key.
         """
         self._check_writable()
+        if self._beside is not None and self._beside.stale:
+            self._beside.check_put(to_bytes(key, "key"))
         self._done.put(key, value, ttl, keep_ttl)
 
     def delete(self, key: bytes) -> None:
@@ -364,11 +374,9 @@ class Transaction(_Reads, TransactionOperators):
         try:
             self._has_ended, self._has_failed, self._shows_writes = True, True, False
             self._end_block()
-            if self._block is not None and self._done.writes:
+            if self._beside is not None and self._done.writes:
                 check_write(self._db)
-                for key in self._block.reads:
-                    if key in self._done.written.newest:
-                        self._done.keys[key] = None
+                self._beside.add_checks()
             self._reader.commit(self._done)
             self._has_failed, self._shows_writes = False, True
         except Conflict:
@@ -405,7 +413,8 @@ class Transaction(_Reads, TransactionOperators):
 
     def _begin_block(self) -> None:
         if self._block is None and not self._has_ended:
-            self._block = Block(self._db, "transaction", self._statement)
+            self._beside = ReadsBeside(self._done, self._reader)
+            self._block = Block(self._db, self._beside, self._statement)
 
     def _end_block(self) -> None:
         if self._block is not None:
@@ -423,6 +432,8 @@ class Transaction(_Reads, TransactionOperators):
     def _value(self, key: bytes) -> bytes | None:
         done = self._done
         if self._shows_writes and key in done.written.newest:
+            if self._beside is not None:
+                self._beside.stale.discard(key)
             return done.written.newest[key]
         done.keys[key] = None
         return self._reader.get(key)
@@ -430,12 +441,16 @@ class Transaction(_Reads, TransactionOperators):
     def _values(self, keys: list[bytes]) -> list[bytes | None]:
         """Like get() for each key, in one call of the store."""
         written = self._done.written.newest if self._shows_writes else {}
+        if self._beside is not None:
+            self._beside.stale.difference_update(keys)
         stored = [key for key in dict.fromkeys(keys) if key not in written]
         self._done.keys.update(dict.fromkeys(stored))
         found = dict(zip(stored, self._reader.get_many(stored), strict=True))
         return [written[key] if key in written else found[key] for key in keys]
 
     def _chunks(self, wanted: Scan) -> Chunks:
+        if self._beside is not None:
+            self._beside.stale.clear()
         chunks = self._reader.overlaid_chunks(wanted, self._done.written.overlay())
         return _Recorded(chunks, wanted, self._done.ranges)
 
