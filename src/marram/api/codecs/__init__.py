@@ -10,6 +10,7 @@ places.py         finds the place of each part of a value in its JSON
 restoring.py      restores the stored fields that a class of pydantic or msgspec has replaced
 unknown.py        carries the stored fields that a class does not know through edit()
 upgrades.py       passes stored data through a view's upgrade= before it is checked
+defaults.py       refuses a view's older value that would get another default at each read
 forbidden.py      removes the unknown fields that a class of pydantic or msgspec would refuse
 differences.py    compares a value with the result of encoding and decoding it
 expected.py       finds the types that annotations allow for one part of a value

@@ -31,7 +31,7 @@ T = TypeVar("T")
 _GENERATED: Final = ("__create_fn__.", "<lambda>")
 """The prefixes of the names of the methods that dataclass() and namedtuple() generate."""
 _INITIALIZERS: Final = ("__post_init__", "__attrs_post_init__", "model_post_init")
-_CLOCKS: Final = frozenset(("now", "today", "utcnow"))
+CLOCKS: Final = frozenset(("now", "today", "utcnow"))
 _STATEMENT_ENDS: Final = ("STORE_", "POP_TOP", "RAISE_", "RETURN_")
 
 
@@ -149,7 +149,7 @@ def names_clock(kind: type, methods: Iterable[object]) -> bool:
     """Return whether these methods of a class, or their helpers, name now(), today() or similar."""
     functions = [getattr(each, "__func__", each) for each in methods]
     functions += _with_helpers(kind, functions)
-    return any(_CLOCKS & _names_in(each) for each in functions if isinstance(each, FunctionType))
+    return any(CLOCKS & _names_in(each) for each in functions if isinstance(each, FunctionType))
 
 
 def _with_helpers(kind: type, methods: Iterable[object]) -> list[FunctionType]:
@@ -180,7 +180,7 @@ def _from_clock(functions: list[FunctionType], fields: Iterable[str]) -> set[obj
     No declaration tells `created = today()` from `end = start + length`, so this follows the
     statements. A field that is missed counts as derived, and so never keeps a stale value.
     """
-    clocks: set[object] = set(_CLOCKS)
+    clocks: set[object] = set(CLOCKS)
     # A function comes after its caller in the list, but its result has to be known first.
     for function in reversed(functions):
         names: set[object] = set()

@@ -16,7 +16,7 @@ ExitStack, and it guards its store, through every handle and keyspace. These wri
 * The commit of a batch. That is how a program writes beside a block. The commit of a nested block
   of a transaction is refused, because programs expect it to join the outer one.
 
-A read that bypasses a transaction goes on too, but is noted, so that it loses no update (beside.py).
+A read that bypasses a transaction goes on too, but is noted so that it loses no update (beside.py).
 
 Rule check-each-write: each method of a handle that writes calls check_write() before it changes
 anything or waits, on the caller's thread or task. The hottest ones first test OPEN, which is empty
