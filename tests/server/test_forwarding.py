@@ -217,6 +217,20 @@ def test_a_follower_answers_grpc_and_a_gets_position_is_exact(pair: Nodes) -> No
             assert [each[0] for each in islice(events, 2)] == ["g", "g1"]
 
 
+def test_a_long_value_is_fetched_once_while_other_keys_are_written(pair: Nodes) -> None:
+    leader, follower = pair
+    value = bytes(24 << 20)
+    with handle(leader) as db, stub(follower, ("grpc.max_receive_message_length", -1)) as kv:
+        db.put(b"beside", value, ttl=600)
+        before = leader.server.node.traffic.sent_bytes
+        reply = kv.Get.future(GetRequest(key=b"beside"), timeout=DEADLINE_S)
+        while not reply.done():
+            db.increment(b"writes")
+        assert reply.result().value == value and reply.result().deadline_ms
+        assert leader.server.node.traffic.sent_bytes - before < 2 * len(value)
+        db.delete(b"beside")
+
+
 def test_a_leader_and_a_local_read_forward_nothing(pair: Nodes) -> None:
     before = [node.server._forwarder.requests for node in pair]
     with Web(pair[0]) as at_leader, Web(pair[1]) as at_follower:

@@ -286,15 +286,17 @@ def stopping() -> Refused:
 
 async def _get_at_leader(rpc: Rpc, call: Call, key: bytes, redirection: Reply) -> list[Any]:
     """Return the replies to GET and PEXPIRETIME. A long value is fetched once there is room."""
-    commands, most_bytes = ([b"GET", key], [b"PEXPIRETIME", key]), rpc.short_bytes
+    # GET comes last. A leader serves other clients while it sends a long reply, so a command behind
+    # that reply would have another position, and the read would be repeated for ever.
+    commands, most_bytes = ([b"PEXPIRETIME", key], [b"GET", key]), rpc.short_bytes
     while True:
-        replies = await call.forward(commands, key, redirection, most_bytes)
-        if type(replies[0]) is int:
-            await rpc.wait_for_room(replies[0])
+        deadline_ms, value = await call.forward(commands, key, redirection, most_bytes)
+        if type(value) is int:
+            await rpc.wait_for_room(value)
             most_bytes = 0
         elif not call.has_waited:
-            rpc.keep(len(replies[0]) if type(replies[0]) is bytes else 0)
-            return replies
+            rpc.keep(len(value) if type(value) is bytes else 0)
+            return [value, deadline_ms]
 
 
 def _parse_batch(data: bytes) -> messages.BatchRequest:
