@@ -355,6 +355,14 @@ def test_a_leader_that_lacks_the_command_leaves_the_redirect(
         assert answer.headers["x-marram-primary"] == leader.server.addresses["http"]
         assert refusal(lambda: kv.Get(GetRequest(key=b"k")))[2]["x-marram-error"] == "not_leader"
         assert web.ask("GET", "/v1/kv?prefix=older").body["items"] == []
+        # A node holds a Get back, as during an election, and redirects it afterwards.
+        with monkeypatch.context() as patch:
+            patch.setattr(type(follower.server.node.router), "redirect", lambda *_: "")
+            follower.call(lambda at: at.node.clients.pause(100_000, writes_only=False))
+            held = kv.Get.future(GetRequest(key=b"k"), timeout=DEADLINE_S)
+            await_held(follower, 1)
+        follower.call(lambda at: at.node.clients.unpause())
+        assert refusal(held.result)[2]["x-marram-error"] == "not_leader"
 
 
 def test_a_node_forwards_with_its_own_tls_context_and_any_password(tmp_path: Path) -> None:

@@ -89,7 +89,7 @@ class KeyValues:
                     room.deferred_reads -= 1
                 size_bytes = len(value) if type(value) is bytes else 0
                 if type(value) is ErrorReply and call.is_redirection(value):
-                    redirection = value
+                    redirection, call.has_waited = value, False
                 elif call.has_waited:
                     # A write may have come between GET and PEXPIRETIME, so read both again.
                     call.has_waited = False
