@@ -637,6 +637,22 @@ def test_a_cluster_gives_its_keys_once_it_serves_all_slots(cli, tmp_path):
         assert report["cluster"] is True
 
 
+@pytest.mark.slow
+@pytest.mark.redis
+@pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])
+@pytest.mark.parametrize(("command", "size"), [("SET", 10_000), ("RPUSH", 200_000)])
+def test_the_replies_of_a_nearly_full_redis_take_no_memory_from_its_keys(
+    cli, tmp_path, policy, command, size
+):
+    count = 12_000_000 // size
+    with redis_process(tmp_path, "--maxmemory-policy", policy) as full:
+        for number in range(count):
+            full.client.execute_command(command, number, b"v" * size)
+        full.client.config_set("maxmemory", full.client.info()["used_memory"] + (1 << 20))
+        out = cli.ok("import", full.url, "--dir", tmp_path / "d")
+        assert (out.startswith(f"OK ({count} keys copied"), full.client.dbsize()) == (True, count)
+
+
 @pytest.mark.parametrize(
     ("fields", "said"),
     [
@@ -644,6 +660,7 @@ def test_a_cluster_gives_its_keys_once_it_serves_all_slots(cli, tmp_path):
         (b"server_mode:sentinel", "is a Sentinel"),
         (b"server_mode:cluster", "refused CLUSTER"),
         (b"role:slave\r\nmaster_link_status:down", "not connected to its primary"),
+        (b"loading:1", "is still loading"),
     ],
 )
 def test_a_server_that_may_lack_keys_is_refused(cli, tmp_path, fields, said):

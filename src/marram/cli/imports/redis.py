@@ -6,7 +6,7 @@ it visits one primary after the other.
 * A key's value and deadline are read atomically. Redis offers no snapshot, so different keys may be
   from different points in time. SCAN's guarantee applies: a key that exists throughout is copied,
   and one that is created or deleted meanwhile may or may not be.
-* A deadline may become earlier by one round trip, but never later.
+* A deadline may become earlier by the time that its page takes to read, but never later.
 * Every key that SCAN returns is counted; one that it returns twice is counted twice.
 * Memory holds at most _PIECE_BYTES of values, and one larger string or one read of collections.
 * Keys that were written stay written if the import fails later, and it is safe to run it again.
@@ -188,6 +188,7 @@ def import_(
                 return
             for source, info in stack.enter_context(closing(_sources(where, Tls(**tls), outcome))):
                 _check_has_data(source, info)
+                source.spare_memory(info)
                 databases = _databases(source, info, number, chosen)
                 total = 0 if pattern is not None else sum(size for _, _, size in databases)
                 plan = _Plan([each[:2] for each in databases], glob, batch, replaces, total)
@@ -337,6 +338,8 @@ def _check_has_data(source: RedisSource, info: dict[str, str] | None) -> None:
     """Raise ServerError for a server that would answer with no keys, or with outdated ones."""
     if _mode(info) == "sentinel":
         raise ServerError(f"{source.address} is a Sentinel: give the URL of the primary")
+    if info is not None and info.get("loading") == "1":
+        raise ServerError(f"{source.address} is still loading its data: wait until it serves")
     if info is not None and info.get("master_link_status") == "down":
         raise ServerError(
             f"{source.address} is a replica that is not connected to its primary, so it may lack "

@@ -5,6 +5,8 @@ works with Redis 2.8 and newer, with compatible servers, and with marram.
 
 * Replies are read while requests are still being sent, so two full socket buffers can't deadlock.
 * Each key is read in a transaction, so its length, value and time to live are consistent.
+* A Redis counts unsent replies in its memory, and evicts keys or refuses writes because of them. So
+  one that is near its limit gets only a few reads at a time.
 * A reply of the wrong shape raises an error, and never becomes a wrong value.
 * No error message contains a password.
 
@@ -44,6 +46,9 @@ MAX_VALUE_BYTES = 512 << 20
 _CONNECT_TIMEOUT_S = 10.0
 _SILENCE_S = 60.0  # a Redis that runs a slow script or loads its data may not reply for long
 _PIECE_BYTES = knob("imports.redis_source.piece_bytes", 256 << 10)
+_AMPLE_BYTES = 256 << 20  # with this much free memory, a Redis gets all reads of a page at once
+_LEAST_TRIP_BYTES = 32 << 10
+_TRIP_GROWTH = 4
 _PLAIN, _TLS, _UNIX = ("redis", "valkey"), ("rediss", "valkeys"), ("unix",)
 _NUMBER = re.compile("[0-9]{1,9}")
 _FORMS = "redis://, rediss:// or unix://, as in redis://[[user]:password@]host[:port][/database]"
@@ -142,6 +147,8 @@ class RedisSource:
         self._url = url
         self._hint = "" if url.tls else "; if it needs TLS, write rediss://"
         self._heard = False
+        self._received_bytes = 0
+        self._trip_bytes = 0  # the size to aim at for the values of one round trip; 0 for any
         self._reads: dict[str, str] = {}  # the command that reads each type; filled on first use
         self._parser = ReplyParser()
         self._socket = self._connected(url, tls)
@@ -168,6 +175,14 @@ class RedisSource:
     def close(self) -> None:
         """Close the connection; idempotent."""
         self._socket.close()
+
+    def spare_memory(self, info: dict[str, str] | None) -> None:
+        """Limit the size of later reads, if the server's INFO shows little free memory."""
+        if info is None or "marram_version" in info:
+            return
+        limit, used = info.get("maxmemory", ""), info.get("used_memory", "")
+        if limit.isdecimal() and used.isdecimal() and 0 < int(limit) < int(used) + _AMPLE_BYTES:
+            self._trip_bytes = max(_LEAST_TRIP_BYTES, (int(limit) - int(used)) // 8)
 
     # -- commands ----------------------------------------------------------------------------------
 
@@ -266,7 +281,7 @@ class RedisSource:
                 (b"GETRANGE", key, b"0", last),
                 (b"EXEC",),
             )
-        replies = self._exchange(commands)
+        replies = self._exchange_reads(commands, 5)
         return [self._read(replies[at : at + 5]) for at in range(0, len(replies), 5)]
 
     def _read(self, replies: list[Reply]) -> Read | None:
@@ -296,7 +311,7 @@ class RedisSource:
         for key, name in keys:
             read = command_of(self._reads[name], key)
             commands += ((b"MULTI",), (b"PTTL", key), read, (b"EXEC",))
-        replies = self._exchange(commands)
+        replies = self._exchange_reads(commands, 4)
         found: list[tuple[int, int, bytes] | None] = []
         for at, (_, name) in enumerate(keys):
             queued, answer = replies[4 * at + 2 : 4 * at + 4]
@@ -372,6 +387,22 @@ class RedisSource:
             why = f"{reason(error)}{hint}"
             raise ConnectionLost(f"cannot connect to {url.address}: {why}") from error
 
+    def _exchange_reads(self, commands: Sequence[Sequence[bytes]], per_key: int) -> list[Reply]:
+        """Like _exchange(), in round trips of about _trip_bytes. per_key: commands for each key.
+
+        The sizes of the values are not known, so those of each round trip predict the next ones.
+        """
+        if not self._trip_bytes:
+            return self._exchange(commands)
+        replies: list[Reply] = []
+        keys = 1
+        while (at := len(replies)) < len(commands):
+            before = self._received_bytes
+            replies += self._exchange(commands[at : at + keys * per_key])
+            fitting = keys * self._trip_bytes // (self._received_bytes - before)
+            keys = max(1, min(fitting, keys * _TRIP_GROWTH))
+        return replies
+
     def _exchange(self, commands: Sequence[Sequence[bytes]]) -> list[Reply]:
         """Send commands as a pipeline and return their replies, including error replies."""
         unsent = memoryview(b"".join(map(encode_command, commands)))
@@ -411,6 +442,7 @@ class RedisSource:
             return False
         if not data:
             raise ConnectionResetError("the server closed it")
+        self._received_bytes += len(data)
         found = self._parser.feed(data)
         self._heard = self._heard or bool(found)
         replies += found
