@@ -6,6 +6,7 @@ import gzip
 import io
 import itertools
 import json
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -246,17 +247,40 @@ def test_a_dump_with_a_prefix_restores_one_dict_with_its_times_to_live(cli, tmp_
 
 
 def test_no_write_but_the_last_leaves_a_dump_that_loads(monkeypatch):
-    pieces = [dump_lines([(0, b"k", b"v" * at, 0, 0)] * 9) for at in range(40)]
+    pieces = [dump_lines([(0, b"k", b"v} }" * at, 0, 0)] * 9) for at in range(20)]
     writes: list[bytes] = []
-    target = SimpleNamespace(write=writes.append, flush=lambda: None)
+    target = SimpleNamespace(
+        write=lambda data: writes.append(data) or len(data), flush=lambda: None
+    )
     monkeypatch.setattr(transfer, "can_reread", lambda _: False)
     monkeypatch.setattr(transfer, "_PIPE_BYTES", 64)
     monkeypatch.setattr("sys.stdout", SimpleNamespace(buffer=target))
     transfer._write_to_stdout(pieces)
     assert b"".join(writes) == b"".join(pieces) and max(map(len, writes)) <= 64
     for so_far in itertools.accumulate(writes[:-1]):
+        # `load` looks at this byte before it writes anything.
+        assert not so_far.rstrip().endswith(b"}")
         with pytest.raises(marram.InvalidArgument, match="unfinished"):
             list(read_rows(io.BytesIO(so_far[-1000:].rpartition(b"\n")[2])))
+
+
+@pytest.mark.parametrize("mode", ["wb", "ab"])
+@pytest.mark.parametrize("wrap", [io.BufferedWriter, nullcontext], ids=["buffered", "unbuffered"])
+def test_a_redirected_dump_that_fills_the_disk_is_unfinished(tmp_path, monkeypatch, mode, wrap):
+    class Full(io.FileIO):
+        def write(self, data: Any) -> int:
+            if self.tell() >= space:
+                raise OSError("no space left")
+            return super().write(data[: space - self.tell()])
+
+    lines = dump_lines([(0, b"k", b'{"a":{}}', 0, 0)] * 4)
+    monkeypatch.setattr(transfer, "_PIPE_BYTES", 64)
+    for space in range(1, 2 * len(lines)):
+        path = tmp_path / str(space)
+        with pytest.raises(OSError, match="no space"), Full(path, mode) as raw, wrap(raw) as file:
+            monkeypatch.setattr("sys.stdout", SimpleNamespace(buffer=file))
+            transfer._write_to_stdout([lines, lines])
+        assert path.read_bytes().rstrip()[-1:] not in (b"}", b""), space
 
 
 @pytest.mark.parametrize("mode", ["wb", "ab"])

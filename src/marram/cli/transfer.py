@@ -253,19 +253,30 @@ def _copy_of_each(server: PooledDB, prefix: bytes, used: set[int]) -> Iterator[E
 def _write_to_stdout(pieces: Iterable[bytes]) -> None:
     """Write pieces of whole lines. Until the last write, the output ends within a line.
 
-    So the output of a dump that fails or is killed does not load, even if a pipe was full. A pipe
-    stays empty after a kill before the first key, and `load` refuses that too.
+    So the output of a dump that fails or is killed does not load, even if a pipe or a disk was
+    full. A pipe stays empty after a kill before the first key, and `load` refuses that too.
     """
     target = sys.stdout.buffer
 
     def write(data: bytes) -> None:
-        target.write(data)
-        target.flush()
+        before = target.tell() if is_begun else None
+        try:
+            # With PYTHONUNBUFFERED, write() may take only a part of the data.
+            while data:
+                data = data[target.write(data) :]
+            target.flush()
+        except OSError:
+            # A full disk takes a part of a write, and that part may end with a whole line. The
+            # file's own truncate() would fail, because it first flushes the rest.
+            if before is not None:
+                os.ftruncate(target.fileno(), before)
+            raise
 
     # A file gets its first brace before the store opens, which can take long.
     is_begun = can_reread(target)
     if is_begun:
-        write(b"{")
+        target.write(b"{")
+        target.flush()
     held = b""  # the "}\n" of the last line
     try:
         for lines in pieces:
@@ -273,11 +284,11 @@ def _write_to_stdout(pieces: Iterable[bytes]) -> None:
                 write(held + b"{")
             at, end, held = 1, len(lines) - 2, lines[-2:]
             while at < end:
-                stop = min(at + _PIPE_BYTES, end)
-                if (newline := lines.find(b"\n", stop - 1, stop + 1)) >= 0:
-                    stop = newline - 1
-                write(lines[at:stop])
-                at = stop
+                piece = lines[at : min(at + _PIPE_BYTES, end)]
+                # To `load`, even a brace within a value looks like the end of a dump at first.
+                piece = piece.rstrip(b"} \n") or piece
+                write(piece)
+                at += len(piece)
     except BaseException:
         # Once it is saved in a file, an empty output would look like an empty store of 0.10.0.
         if not (held or is_begun or target.isatty()):
