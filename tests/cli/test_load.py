@@ -146,6 +146,59 @@ def test_a_cell_that_may_have_swallowed_rows_is_refused(cli, table):
     assert load("--no-quotes").text == "OK (2 records)\n"
 
 
+@pytest.mark.parametrize(
+    ("header", "other"),
+    [('"id","a"', "2,z"), ("id,a", '2,"y, z"'), ("id,a", '2,"y\nz"'), ("id,a", '2,"y ""z"""')],
+)
+def test_a_file_that_clearly_quotes_its_cells_may_have_any_lines_in_them(cli, header, other):
+    address = '1,"1 Main St\nSalem, OR"'
+    for rows in ((address, other), (other, address)):
+        cli.ok("load", "--key", "id", stdin="\n".join((header, *rows)).encode())
+        assert (list(stored()), stored()["1"]["a"]) == (["1", "2"], "1 Main St\nSalem, OR")
+
+
+@pytest.mark.parametrize("table", ["| id | n |\n|--|--|\n| 7 | a |\n| 8 | b |", "id;n\n7;a\n8;b"])
+def test_a_table_within_a_cell_is_not_the_files_table(cli, table):
+    for cell in (f"See\n{table}\nand so on", f"\n{table}"):
+        done = cli("load", "--key", "id", stdin=f'id,text\n1,"{cell}"\n'.encode())
+        assert (done.code, stored()) == (0, {"1": {"id": "1", "text": cell}})
+
+
+def test_a_table_above_a_wider_one_is_not_taken_for_a_title(cli):
+    done = cli("load", "--key", "id", stdin=b"id,name\n1,a\n2,b\n\nsku,id,n\nx,3,4\n")
+    assert (done.code, "its own file" in done.error, os.listdir()) == (1, True, [])
+    statement = b"Date;2026-01-31\nAccount;7\n\nDate;Amount;Text\n2026-01-02;5;tea\n"
+    assert (cli("load", "--key", "Date", stdin=statement).code, len(stored())) == (0, 1)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "id,n\n1,a\n2,\n,\nSource: us,\nAs of May,\n",
+        "April,\nid,n\n1,a\n,\nMay,\nid,n\n2,\n",
+        "April,\nid,n\n1,a\nMay,\nid,n\n2,\n",
+        "id,n\n1,a\nTotal,1\n,\nSource: us,\n",
+    ],
+)
+def test_a_footnote_or_a_later_title_is_loaded_only_on_request(cli, text):
+    done = cli("load", "--key", "id", stdin=text.encode())
+    assert (done.code, b"--one-header" in done.err) == (1, True)
+    assert not os.listdir() or list(stored()) == ["1", "2"]
+    assert cli("load", "--key", "id", "--one-header", stdin=text.encode()).code == 0
+
+
+@pytest.mark.parametrize(
+    "text", ["id,n\r\r\n1,\r\r\n2,\r\r\n", "id,n\n1,\nid,n\n2,", 'id\n1\n""\n2', "id,n\n,\n1,a\n2,"]
+)
+def test_a_row_with_only_its_key_is_data(cli, text):
+    assert cli.ok("load", "--key", "id", stdin=text.encode()) == "OK (2 records)\n"
+
+
+def test_a_delimiter_in_the_name_of_a_column_strips_no_cell(cli):
+    cli.ok("load", "--key", "id", stdin=b'id,"last, first"\n1,  x\n')
+    assert stored() == {"1": {"id": "1", "last, first": "  x"}}
+
+
 @pytest.mark.parametrize("rows", ["1|a|b|\n2|c|\n", "2|c|\n1|a|b|\n", "1|a|b||\n2|c||\n"])
 def test_a_delimiter_within_a_cell_shifts_no_row_whose_last_cell_is_empty(cli, rows):
     load = partial(cli, "load", "--key", "id", stdin=f"id|name|note\n{rows}|||||\n".encode())

@@ -4,12 +4,12 @@ The header and the delimiter are found by the name of the key's column. The cand
 rows that have this name in a cell. The delimiter that splits the most rows wins, and the header is
 the first of the widest candidates. So a title above the header needs no special rule. A cell of
 data may have that name too, so the file is refused if the text above the header looks like a part
-of the table.
+of the table, or like another table.
 
 Where a row has two readings, the parser does not choose. A row with too few cells may be cut off,
-and a row with more cells than the others may have a delimiter within a cell, so both are skipped. A
-row that may be another header, a row of totals, or several rows between two quotes stop the
-reading. Dialect decides each case.
+and a row with more cells than the others may have a delimiter within a cell, so both are skipped.
+So is a row that may be a footnote. A row that may be another header, a row of totals, or several
+rows between two quotes stop the reading. Dialect decides each case.
 
 Not here: encodings (text_stream.py), and duplicates (records.py).
 Threading: one thread.
@@ -24,8 +24,8 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import islice
-from typing import Final, NamedTuple, TextIO
+from itertools import islice, pairwise
+from typing import Final, Literal, NamedTuple, TextIO
 
 from marram.errors import InvalidArgument
 from marram.storage.interchange.records import (
@@ -71,6 +71,7 @@ class _Row(NamedTuple):
     cells: int  # the number of cells, including empty ones
     delimiter: str
     is_spaced: bool  # a blank follows each delimiter
+    first_line: int
     line: int
     has_title: bool  # there is text above it
     block: int  # the number of empty rows above it
@@ -140,9 +141,9 @@ def _records(
     names, unnamed, named, key_at = _layout(header, key)
     known, may_repeat = _lowered(names), not dialect.has_one_header
     surplus = _usual_surplus(head, header, dialect.quotes)
-    for line, cells in _rows(text, header, key, dialect.quotes):
-        if line == header.line + 1 and may_repeat and _is_underline(cells):
-            continue
+    quotes = dialect.quotes
+    rows = _rows(text, header, key, quotes if quotes is not None else _shows_quotes(head, header))
+    for line, cells in _without_remarks(rows, header, report) if may_repeat else rows:
         names_key = may_repeat and key.lower() in map(str.lower, map(str.strip, cells))
         if names_key and (again := _as_header(cells, header, key)):
             # With a single column, even an equal row may be data, as "word" in a list of words.
@@ -185,6 +186,58 @@ def _records(
             if not record[name]:
                 del record[name]
         yield line, found, _to_json(record)
+
+
+def _without_remarks(
+    rows: Iterator[tuple[int, list[str]]], header: _Row, report: Report
+) -> Iterator[tuple[int, list[str]]]:
+    """Yield the rows, except for the header's underline, and those that may be remarks.
+
+    A spreadsheet pads a footnote or a title with empty cells, so it looks like a row that has only
+    its key. Raises InvalidArgument for the title of a concatenated file.
+    """
+    is_apart, lone_line = False, 0
+    for line, cells in rows:
+        if line == header.line + 1 and _is_underline(cells):
+            continue
+        # HOT: most rows have no empty cell.
+        if "" not in cells and not lone_line:
+            is_apart = False
+            yield line, cells
+            continue
+        filled = sum(map(bool, cells))
+        if lone_line and header.has_title and _names(cells) == header.names:
+            raise InvalidArgument(
+                f"line {lone_line} may be the title of another table. Delete that line, or put "
+                "each table into its own file; --one-header loads every line as data"
+            )
+        is_lone = filled == 1 and header.width > 1 and len(cells) > 1
+        if is_lone and is_apart:
+            report.skip(line, "it may be a footnote or a title; if it is data, give --one-header")
+            continue
+        # Only an empty row with delimiters sets a remark apart. Some files have a blank line after
+        # every row.
+        is_apart = not filled and len(cells) > 1
+        lone_line = line if is_lone else 0 if filled else lone_line
+        yield line, cells
+
+
+def _shows_quotes(head: str, header: _Row) -> Literal[True] | None:
+    """Return True if the beginning of a file shows that its cells may be quoted; None if not."""
+    if header.delimiter in _OF_DATABASES:
+        return None
+    lines = list(islice(io.StringIO(head, newline=""), header.line - 1, None))
+    if lines[0].startswith('"'):
+        return True
+    at, reader = 0, csv.reader(lines, delimiter=header.delimiter, strict=True)
+    with suppress(csv.Error):
+        for cells in reader:
+            written, at = "".join(lines[at : reader.line_num]), reader.line_num
+            doubled = (cell.replace('"', '""') for cell in cells if '"' in cell)
+            is_escaped = any(f'"{each}"' in written for each in doubled)
+            if len(cells) == header.cells and (is_escaped or not _are_rows(cells, header)):
+                return True
+    return None
 
 
 def _layout(header: _Row, key: str) -> tuple[list[str], set[str], int, int]:
@@ -245,7 +298,7 @@ def _names(cells: list[str]) -> list[str]:
 
 def _header(head: str, key: str, quotes: bool | None) -> tuple[_Row, str]:
     """Return the header, and its spelling of `key`, which may differ in case."""
-    rows = _first_rows(head, quotes)
+    rows = _outside_cells(_first_rows(head, quotes), key)
     found = [row for row in rows if key.lower() in map(str.lower, row.names)]
     if not rows:
         raise InvalidArgument("the file has no header, a row with the names of the columns")
@@ -270,7 +323,7 @@ def _header(head: str, key: str, quotes: bool | None) -> tuple[_Row, str]:
             f"there is no column {key!r}; line {header.line} has {listed(header.names)}",
             csv_options(head, quotes),
         )
-    for row in rows[: rows.index(header)]:
+    for row, below in pairwise(rows[: rows.index(header) + 1]):
         is_joined = (row.delimiter, row.block) == (header.delimiter, header.block)
         is_alike = row in found or (row.cells == header.cells and row.width >= header.width)
         if is_joined and is_alike and row.width > 1:
@@ -279,6 +332,14 @@ def _header(head: str, key: str, quotes: bool | None) -> tuple[_Row, str]:
                 f"{listed(row.names)}. If so, give each column a name, and --key one of them; "
                 f"if not, put an empty row above line {header.line}"
             )
+        # A row such as "Date,2026-01-31" is a label with its value, and not a header.
+        has_names = sum(name[:1].isalpha() for name in row.names) > 1
+        has_rows = below.block == row.block and below.width > 1
+        if row in found and row.delimiter == header.delimiter and has_names and has_rows:
+            raise InvalidArgument(
+                f"lines {row.line} and {header.line} may be the headers of two tables. Put each "
+                f"table into its own file, or delete the text above line {header.line}"
+            )
     ((name, count),) = Counter(header.columns).most_common(1)
     if count > 1:
         raise InvalidArgument(
@@ -286,6 +347,24 @@ def _header(head: str, key: str, quotes: bool | None) -> tuple[_Row, str]:
         )
     spellings = [name for name in header.names if name.lower() == key.lower()]
     return header, key if key in spellings else spellings[0]
+
+
+def _outside_cells(rows: list[_Row], key: str) -> list[_Row]:
+    """Leave out the rows that other delimiters find within the quoted cells of the first table."""
+    found = (row for row in rows if row.width > 1 and key.lower() in map(str.lower, row.names))
+    first = min(found, key=lambda row: row.line, default=None)
+    if first is None:
+        return rows
+    long = [
+        range(row.first_line, row.line + 1)
+        for row in rows
+        if row.delimiter == first.delimiter and first.line < row.first_line < row.line
+    ]
+    return [
+        row
+        for row in rows
+        if row.delimiter == first.delimiter or not any(row.line in lines for lines in long)
+    ]
 
 
 def _likely_header(rows: list[_Row]) -> _Row:
@@ -303,7 +382,7 @@ def _first_rows(head: str, quotes: bool | None) -> list[_Row]:
     for delimiter in _DELIMITERS:
         lines = io.StringIO(head, newline="")
         reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True, quoting=quoting)
-        has_title, block = False, 0
+        has_title, block, first_line = False, 0, 1
         # A parse error may only mean that this is the wrong delimiter.
         with suppress(csv.Error):
             for cells in islice(reader, _SEARCHED_ROWS):
@@ -312,10 +391,13 @@ def _first_rows(head: str, quotes: bool | None) -> list[_Row]:
                     block += 1
                 elif not names[0].startswith("sep="):
                     last = head[: lines.tell()].splitlines()[-1]
-                    is_spaced = last.count(f"{delimiter} ") >= len(names) - 1 > 0
-                    place = reader.line_num, has_title, block
+                    spaced = f"{delimiter} "
+                    between = last.count(spaced) - sum(cell.count(spaced) for cell in cells)
+                    is_spaced = between >= len(names) - 1 > 0
+                    place = first_line, reader.line_num, has_title, block
                     rows.append(_Row(names, len(cells), delimiter, is_spaced, *place))
                     has_title = True
+                first_line = reader.line_num + 1
     return rows
 
 
