@@ -376,7 +376,8 @@ def test_a_worker_finds_no_job_without_its_value(cli, tmp_path, monkeypatch, com
         monkeypatch.setattr(module, "BATCH_ROWS", 2)
     written: list[bytes] = []
     monkeypatch.setattr(sink.StoreSink, "apply", lambda _, some: written.extend(r[1] for r in some))
-    data = b"".join(pieces_of_file([], rows)) if command == "import" else dump_lines(rows)
+    # Redis keeps its keys in no order.
+    data = b"".join(pieces_of_file([], rows[::-1])) if command == "import" else dump_lines(rows)
     source = tmp_path / "from" if command == "migrate" else "-"
     assert cli.ok(command, source, "--dir", tmp_path / "to", stdin=data).startswith("OK (10 ")
     assert [b"/job/" in key for key in written] == [True] * 5 + [False] * 5

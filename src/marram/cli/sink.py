@@ -16,6 +16,7 @@ Threading: one thread.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, Protocol
@@ -43,7 +44,8 @@ if TYPE_CHECKING:
 BATCH_ROWS = knob("cli.sink.batch_rows", 1000)
 # A batch ends early when its keys and values have this size.
 _BATCH_BYTES = knob("cli.sink.batch_bytes", 16 << 20)
-_DELAYED = b"}/delayed/"
+_DELAYED = re.compile(rb"}/delayed/")
+_RUNNABLE = re.compile(rb"}/(?:delayed|ready|taken)/")
 
 
 class Sink(Protocol):
@@ -87,17 +89,19 @@ class DelayedJobs:
     state that is due and has no value, so that job would never run.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_sorted: bool = True) -> None:
+        """is_sorted: the rows come in key order. If not, the states of other jobs are held too."""
         self.rows: list[Row] = []
+        self._state = _DELAYED if is_sorted else _RUNNABLE
 
     def hold(self, rows: list[Row]) -> list[Row]:
         """Keep the states among these rows, and return the other rows."""
         # HOT: most batches have no such state.
-        if _DELAYED not in b"".join(column_of(rows, 1)):
+        if not self._state.search(b"".join(column_of(rows, 1))):
             return rows
         others: list[Row] = []
         for row in rows:
-            is_state = row[1].startswith(QUEUES) and _DELAYED in row[1]
+            is_state = row[1].startswith(QUEUES) and self._state.search(row[1])
             (self.rows if is_state else others).append(row)
         return others
 

@@ -52,7 +52,7 @@ class Importer:
         self.sink = sink
         self.tally = tally
         self._replaces = replaces
-        self._delayed = DelayedJobs()
+        self._delayed = DelayedJobs(is_sorted=False)
 
     def write(self, rows: list[Row]) -> None:
         """Write a batch of rows of one keyspace. Some rows may wait for finish()."""
