@@ -20,6 +20,7 @@ import marram
 from marram.errors import InvalidArgument, NotAStore
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import OK
+from marram.server.app import StartFailed
 from marram.server.config import ServerConfig
 from marram.server.empty_start import restore_if_empty
 from marram.storage.bucket import archive, continuous
@@ -106,6 +107,32 @@ def test_a_server_without_a_disk_goes_on_and_the_replaced_one_serves_nothing(
         assert ask(not_at_home, b"INCR", b"n") == 1 and figures(not_at_home)["backup"]["replaced"]
     with serving(tmp_path / "laptop", restore_from=home["backup_to"]) as laptop:
         assert ask(laptop, b"MGET", b"b", b"n") == [b"2", None]
+
+
+def test_an_idle_server_notices_that_it_was_replaced(tmp_path: Path) -> None:
+    (tmp_path / "bucket").mkdir()
+    home = {"backup_to": str(tmp_path / "bucket"), "restore_from": str(tmp_path / "bucket")}
+    with serving(tmp_path / "old", **home) as old, serving(tmp_path / "new", **home):
+        until(lambda: ask(old, b"GET", b"a") is not None)
+        assert "READONLY this server was replaced" in str(ask(old, b"SET", b"a", b"lost"))
+
+
+def test_a_start_that_fails_does_not_take_the_bucket_over(tmp_path: Path) -> None:
+    (tmp_path / "bucket").mkdir()
+    home = {"backup_to": str(tmp_path / "bucket"), "restore_from": str(tmp_path / "bucket")}
+    with serving(tmp_path / "running", **home) as running:
+        taken = int(running.server.addresses["resp"].rpartition(":")[2])
+        for mistake, why in [
+            ({"resp_port": taken}, "cannot listen"),
+            ({"users_file": str(tmp_path / "missing")}, "users_file"),
+        ]:
+            with (
+                pytest.raises((InvalidArgument, StartFailed), match=why),
+                serving(tmp_path / "second", **home, **mistake),
+            ):
+                pass
+        newest = Archive.open(posix_env(), home["backup_to"]).end()
+        assert newest is not None and newest.epoch == running.server.store.epoch
 
 
 def test_clients_are_served_while_the_bucket_hangs_or_fails(
@@ -341,6 +368,40 @@ def test_a_replica_follows_the_bucket_and_can_be_promoted(
     with serving(tmp_path / "restored", restore_from=URL) as restored:
         assert ask(restored, b"GET", b"a") == b"4"
     assert len(Archive.open(posix_env(), URL).series()[0]) == 1
+
+
+def test_a_promotion_first_reads_what_the_bucket_has(tmp_path: Path) -> None:
+    (tmp_path / "bucket").mkdir()
+    url = f"file://{tmp_path}/bucket"
+    with marram.open(tmp_path / "primary") as db:
+        db.backup(url)
+        with serving(tmp_path / "replica", replica_of=url, backup_every=3600) as replica:
+            until(lambda: replica.server.node.replication.bucket_link.is_verified)
+            for key in (b"a", b"b"):
+                db[key] = b"uploaded"
+                db.backup(url)
+            assert ask(replica, b"REPLICAOF", b"NO", b"ONE") == OK
+            assert ask(replica, b"MGET", b"a", b"b") == [b"uploaded"] * 2
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_a_promotion_goes_on_without_a_bucket_that_cannot_be_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, hangs: bool
+) -> None:
+    def fail(*_: object) -> None:
+        assert not hangs or is_back.wait(DEADLINE_S)
+        raise OSError("the bucket is down")
+
+    (tmp_path / "bucket").mkdir()
+    url, is_back = f"file://{tmp_path}/bucket", threading.Event()
+    with marram.open(tmp_path / "primary", backup_to=url) as db:
+        db[b"a"] = b"1"
+    with serving(tmp_path / "replica", replica_of=url) as replica:
+        monkeypatch.setattr("marram.server.replication.bucket_link._SILENT_S", 0.2)
+        monkeypatch.setattr(Archive, "single", fail)
+        assert ask(replica, b"REPLICAOF", b"NO", b"ONE") == OK
+        is_back.set()
+        assert ask(replica, b"INCR", b"a") == 2 and "may lack writes" in caplog.text
 
 
 def test_a_replica_with_another_engine_is_not_ready_once_it_stops_at_a_gap(

@@ -416,8 +416,13 @@ def test_a_store_that_another_machine_has_replaced_refuses_writes_at_each_owner(
             return True
         return False
 
-    db = shared(data, backup_to=url, restore_from=url, **OFTEN)
-    marram.open(data.with_name("successor"), backup_to=url, restore_from=url).close()
+    home = {"backup_to": url, "restore_from": url, "backup_every": 3600}
+    db = shared(data, **home)
+    marram.open(data.with_name("successor"), **home).close()
+    assert not is_refused()
+    # Another handle's close() makes the owner upload before its interval has passed.
+    with pytest.raises(marram.BackupFailed, match="taken over"):
+        shared(data, **home).close()
     until(is_refused)
     kill(owner_of(data))
     with db:

@@ -14,6 +14,7 @@ import pytest
 
 import marram
 from marram.storage.bucket.continuous import ContinuousBackup
+from marram.storage.bucket.uploader import Uploader
 from tests.polling import until
 from tests.storage.bucket.folders import extend
 
@@ -143,7 +144,14 @@ def test_a_failed_backup_does_not_hide_the_exception_that_leaves_a_block(
     marram.open(tmp_path / "data").close()  # both have closed the store
 
 
-def test_a_program_that_was_replaced_refuses_writes(tmp_path: Path) -> None:
+def test_a_program_that_was_replaced_refuses_writes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The write comes before the old program has looked at the bucket again.
+    upload = Uploader.upload
+    monkeypatch.setattr(
+        Uploader, "upload", lambda self, watches=False, **more: upload(self, **more)
+    )
     home: dict[str, Any] = {"backup_to": tmp_path / "bucket", "restore_from": tmp_path / "bucket"}
     (tmp_path / "bucket").mkdir()
     with (
@@ -160,6 +168,41 @@ def test_a_program_that_was_replaced_refuses_writes(tmp_path: Path) -> None:
         marram.open(tmp_path / "old", **home)
     with marram.open(tmp_path / "old") as old:
         assert old[b"a"] == b"lost"
+
+
+def test_backup_to_a_second_url_has_the_key_of_the_first(tmp_path: Path, bucket: Path) -> None:
+    (key := tmp_path / "key").write_text("0f" * 32)
+    with marram.open(tmp_path / "data", backup_to=bucket, backup_key_file=key) as db:
+        db[b"a"] = b"a secret"
+        for name, given in [("second", None), ("plain", "")]:
+            (tmp_path / name).mkdir()
+            db.backup(f"file://{tmp_path}/{name}", key_file=given)
+            stored = b"".join(each.read_bytes() for each in tmp_path.glob(f"{name}/log/*"))
+            assert (b"a secret" in stored) == (name == "plain")
+
+
+def test_uploads_do_not_move_to_the_stores_disk_after_an_unmount(
+    tmp_path: Path, bucket: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_on_disk_of(path: str, directory: str) -> bool:
+        return path == directory or not (bucket / "mounted").exists()
+
+    monkeypatch.setattr("marram.storage.bucket.uploader.is_on_disk_of", is_on_disk_of)
+    (bucket / "mounted").touch()
+    db = marram.open(tmp_path / "data", backup_to=bucket, backup_every=3600)
+    until(lambda: db.stats()["backup"]["last_ms"])
+    bucket.rename(tmp_path / "disk")
+    bucket.mkdir()
+    db[b"a"] = b"1"
+    with pytest.raises(marram.BackupFailed, match="mount its disk again"):
+        db.close()
+    with marram.open(tmp_path / "data") as db:
+        with pytest.raises(OSError, match="mount its disk again"):
+            db.backup(f"file://{bucket}")
+        # This fails unless the mount point is still empty.
+        bucket.rmdir()
+        (tmp_path / "disk").rename(bucket)
+        assert db.backup(f"file://{bucket}") == db.position
 
 
 @pytest.mark.usefixtures("bucket")

@@ -750,7 +750,7 @@ def a_server_that_was_replaced_at_its_bucket(trial: Trial) -> None:
         witness.db.put(FENCE, b"")  # because this server's feeds get no later write
     _await_upload(server)
     successor = trial.serve("successor", **home)
-    for running in (successor, server):  # a server notices at its next upload
+    for running in (successor, server):
         _pad(running, 1)
     until(lambda: server.call(lambda it: it.node.replication.replaced), "it to notice")
     trial.call()

@@ -125,7 +125,15 @@ def _open_with_backup(path: str, options: Options, plan: BackupPlan, archive: Ar
                 store.writer.refuse(f"{why}: writes made here would be lost")
 
     try:
-        backup = ContinuousBackup(store, archive, plan.every_s, plan.keep_s, on_replaced=refuse)
+        backup = ContinuousBackup(
+            store,
+            archive,
+            plan.every_s,
+            plan.keep_s,
+            on_replaced=refuse,
+            key_file=plan.key_file,
+            is_home=plan.is_home,
+        )
         store.backup = backup
         # The backup now holds the log itself, so release the hold from the opening.
         store.history.unhold(HOLDER)
@@ -142,6 +150,8 @@ def upload(store: Store, url: Place, key_file: Place, progress: Progress | None)
     if not isinstance(url, str) or "://" not in url:
         raise InvalidArgument("key_file needs a URL as the target, such as file:///mnt/backups")
     store.check_open()
+    if key_file is None and isinstance(store.backup, ContinuousBackup):
+        key_file = store.backup.key_file
     archive = Archive.open(store.env, url, _text(key_file, "key_file"))
     return upload_once(store, archive, 0, progress)
 

@@ -273,6 +273,25 @@ class ByOperator:
         if replication.lacks_copy:
             raise CommandError(_IS_EMPTY)
         deferred = Deferred()
+
+        def caught_up() -> None:
+            self._is_trying = False
+            try:
+                self._check_change()
+            except CommandError as error:
+                self._node.settle(deferred, ErrorReply(str(error)))
+            else:
+                self._promote(deferred)
+
+        if (bucket := replication.bucket_link) is None or bucket.is_lost:
+            self._promote(deferred)
+        else:
+            self._is_trying = True
+            bucket.catch_up(caught_up)
+        return deferred
+
+    def _promote(self, deferred: Deferred) -> None:
+        replication = self.replication
         store, env = self._store, self._store.env
         upstream, known = replication.upstream, replication.upstream_status().committed
         link = replication.upstream_connection
@@ -323,7 +342,6 @@ class ByOperator:
 
         replication.is_changing = True
         replication.step_down(stopped)
-        return deferred
 
     def _check_may_follow(self) -> None:
         try:

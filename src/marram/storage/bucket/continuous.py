@@ -76,6 +76,8 @@ class ContinuousBackup:
 
     `replaced` is "", or the message that another writer has taken over the archive. It is reset
     when the store stops leading, or begins a later epoch.
+
+    `key_file` is the default for a program's uploads to other URLs.
     """
 
     def __init__(
@@ -86,8 +88,11 @@ class ContinuousBackup:
         keep_s: int,
         standing: Callable[[], Standing] = lambda: Standing.LEADS,
         on_replaced: Callable[[str], None] = lambda why: None,
+        key_file: str = "",
+        *,
+        is_home: bool = False,
     ) -> None:
-        """A `keep_s` of 0 uses the archive's recorded retention.
+        """A `keep_s` of 0 uses the archive's recorded retention. is_home: see BackupPlan.
 
         standing() and on_replaced() may be called in a background thread. Raises InvalidArgument
         if the store was opened for reading.
@@ -95,10 +100,12 @@ class ContinuousBackup:
         if store.options.read_only:
             raise InvalidArgument(f"nothing can be uploaded to {archive.url}: {store.read_only}")
         self.replaced = ""
+        self.key_file = key_file
         self._store = store
         self._env = store.env
         self._url = archive.url
         self._every_s = every_s
+        self._is_home = is_home
         self._standing = standing
         self._on_replaced = on_replaced
         self._uploader = Uploader(store, archive, self._is_leading)
@@ -335,7 +342,7 @@ class ContinuousBackup:
         segments, damage = uploader.segments, uploader.damage
         # After a copy, upload a segment even without writes. Otherwise the series could end before
         # the time of its copy.
-        uploader.upload(even_if_idle=new is not None)
+        uploader.upload(even_if_idle=new is not None, watches=self._is_home)
         if uploader.segments != segments:
             self._upload_s = self._now_s() - started_s
         if uploader.damage and not damage:

@@ -36,7 +36,7 @@ from marram.storage.bucket.plan import HOLDER
 from marram.storage.bucket.segment import End
 from marram.storage.bucket.upkeep import Upkeep, recorded_retentions
 from marram.storage.bucket.uploader import Replaced, is_behind, upload_once, writer_epoch
-from marram.storage.store.backup_places import Place, read_places, record_place
+from marram.storage.store.backup_places import Place, check_mounted, record_place
 from marram.storage.store.directory import make_directory
 from marram.storage.store.store import Store
 from marram.storage.tools.folder import archives_in, names_in, next_archive
@@ -137,12 +137,7 @@ class FolderBackup:
         """
         directory, root = self._store.directory, self._root
         self.is_on_other_disk = not is_on_disk_of(root, directory)
-        last = read_places(self._env, directory).get(root)
-        if last is not None and last.is_on_other_disk and not self.is_on_other_disk:
-            raise OSError(
-                f"{root} is now on the store's own disk: mount its disk again, or name another "
-                f"folder. If it is meant to be there, delete {directory}/{layout.BACKUP_PLACES}"
-            )
+        check_mounted(self._env, directory, root, is_on_other_disk=self.is_on_other_disk)
 
     def _add(self, verifies: bool) -> End:
         """Add to the first archive that takes the store, or else to a new one."""

@@ -40,6 +40,7 @@ from typing import Final, NamedTuple
 from marram.errors import Corruption, InvalidArgument, LogGone, ReadOnly, UnsupportedFormat
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.coding.position import Position
+from marram.foundation.env.paths import is_on_disk_of, is_url
 from marram.foundation.knobs import knob
 from marram.storage.bucket.archive import STALE_NS, Archive, Copy
 from marram.storage.bucket.copies import (
@@ -59,6 +60,7 @@ from marram.storage.engines.choice import LSM
 from marram.storage.engines.contract import Progress
 from marram.storage.log.decoder import end_of
 from marram.storage.log.tail import Frame
+from marram.storage.store.backup_places import Place, check_mounted, record_place
 from marram.storage.store.history import FIRST_EPOCH, Mark
 from marram.storage.store.store import Store
 from marram.storage.tools.backup import check_has_all_data
@@ -127,6 +129,7 @@ class Uploader:
         # two thirds of an upload's time.
         self._buffer = bytearray()
         self._is_probed = False
+        self._is_on_other_disk: bool | None = None  # as of the last _check_disk() that passed
         # _compare() has last compared `end` with the store in this epoch. 0 asks for another
         # comparison.
         self._epoch = 0
@@ -154,8 +157,11 @@ class Uploader:
 
     # -- the log -----------------------------------------------------------------------------------
 
-    def upload(self, *, even_if_idle: bool = False) -> None:
-        """Upload all that is committed now, unless the store stops leading."""
+    def upload(self, *, even_if_idle: bool = False, watches: bool = False) -> None:
+        """Upload all that is committed now, unless the store stops leading.
+
+        watches: even an idle store makes a request, to notice that it was replaced.
+        """
         store = self._store
         # Check for a step of the wall clock here, because only a server has a timer for that.
         store.clock.look()
@@ -193,6 +199,9 @@ class Uploader:
                 even_if_idle = False
             is_idle = end.mark.sequence >= committed
             if is_idle and not even_if_idle and time_ms - end.time_ms < HEARTBEAT_MS:
+                if watches and not is_checked and self._archive.single(end.number + 1):
+                    self.check_soon()
+                    continue
                 self._complete(time_ms)
                 return
             packer = self._next_segment(end.series, end.mark, end.time_ms)
@@ -319,6 +328,7 @@ class Uploader:
         # Keep the check due until it succeeds.
         self.check_soon()
         check_has_all_data(self._store)
+        self._check_disk()
         damage = self._look_past_damage()
         self._compare(epoch)
         if damage:
@@ -334,6 +344,18 @@ class Uploader:
         if damage:
             self._note_damage(damage)
         self._next_check_ns = self._env.monotonic_ns() + _CHECK_EVERY_NS
+
+    def _check_disk(self) -> None:
+        """Raise OSError if the archive's disk is not mounted, and its mount point is the URL."""
+        directory, url = self._store.directory, self._archive.url
+        # A folder's run makes this check itself. A store in another Env has no disk to compare.
+        if is_url(url) or self._archive.is_in_folder or not is_on_disk_of(directory, directory):
+            return
+        if (is_apart := not is_on_disk_of(url, directory)) != self._is_on_other_disk:
+            check_mounted(self._env, directory, url, is_on_other_disk=is_apart)
+            if is_apart:
+                record_place(self._env, directory, self._store.history, url, Place(-1, True))
+            self._is_on_other_disk = is_apart
 
     def _note_damage(self, damage: str) -> None:
         _logger.error("the backup cannot be restored, so a new series begins: %s", damage)
@@ -496,6 +518,7 @@ class Uploader:
     def _append(self, packer: Packer, time_ms: int) -> bool:
         """Upload a segment that ends at `time_ms` or later; return False if another writer won."""
         store, asked_ns, size_bytes = self._store, self._env.monotonic_ns(), packer.size_bytes
+        self._check_disk()
         if packer.end.mark.sequence and store.options.durability != "sync":
             store.sync()
         with packer.finish(max(time_ms, packer.end.time_ms)) as body:

@@ -24,7 +24,10 @@ _KEPT_PLACES: Final = 16
 
 
 class Place(NamedTuple):
-    """A folder at its last run: its last batch, and whether it was on another disk."""
+    """A folder at its last run: its last batch, and whether it was on another disk.
+
+    The directory of a file:// URL has the sequence -1, for which no log is kept.
+    """
 
     sequence: int
     is_on_other_disk: bool
@@ -42,6 +45,16 @@ def read_places(env: Env, directory: str) -> dict[str, Place]:
     except (OSError, ValueError, TypeError) as error:
         _logger.warning("%s cannot be read, so no log is kept for the next backup: %s", path, error)
         return {}
+
+
+def check_mounted(env: Env, directory: str, root: str, *, is_on_other_disk: bool) -> None:
+    """Raise OSError if a place was on another disk at its last run, and is on the store's now."""
+    last = read_places(env, directory).get(root)
+    if last is not None and last.is_on_other_disk and not is_on_other_disk:
+        raise OSError(
+            f"{root} is now on the store's own disk: mount its disk again, or name another "
+            f"folder. If it is meant to be there, delete {directory}/{layout.BACKUP_PLACES}"
+        )
 
 
 def record_place(env: Env, directory: str, history: History, root: str, place: Place) -> None:

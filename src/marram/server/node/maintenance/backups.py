@@ -146,8 +146,9 @@ class Backups:
             self._failures, self._last_error = 1, str(error)
             _logger.error("nothing is uploaded to %s: %s", plan.url, error)
             return
+        standing = partial(self._standing, replication)
         self.continuous = ContinuousBackup(
-            self._store, archive, plan.every_s, plan.keep_s, partial(self._standing, replication)
+            self._store, archive, plan.every_s, plan.keep_s, standing, is_home=plan.is_home
         )
         # Release the hold on the log from startup. The ContinuousBackup now has its own hold.
         self._store.history.unhold(HOLDER)
