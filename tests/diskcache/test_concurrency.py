@@ -151,6 +151,37 @@ def test_a_throttle_spaces_calls_once_its_bucket_is_empty(cache: Cache, clock: C
     assert throttle(cache, 2, 1, time_func=lambda: 0, sleep_func=pytest.fail)(call.__wrapped__)()
 
 
+def test_a_throttle_spaces_coroutines_when_they_run(cache: Cache, clock: Clock) -> None:
+    async def sleep(seconds: float) -> None:
+        clock.now_s += seconds
+
+    @throttle(cache, 2, 1, sleep_func=sleep)
+    async def call() -> float:
+        return clock.now_s - start_s
+
+    async def main() -> list[float]:
+        made_at_once = [call() for _ in range(4)]
+        assert clock.now_s == start_s
+        return [await each for each in made_at_once]
+
+    start_s = clock.now_s
+    assert asyncio.run(main()) == [0, 0, 0.5, 1]
+
+
+def test_a_barrier_refuses_a_function_whose_body_runs_after_its_call(cache: Cache) -> None:
+    async def coroutine() -> None: ...
+
+    def generator() -> Iterator[None]:
+        yield
+
+    async def both() -> Any:
+        yield
+
+    for function in (coroutine, generator, both):
+        with pytest.raises(TypeError, match="before its body runs"):
+            barrier(cache, Lock)(function)
+
+
 def test_a_result_is_recomputed_shortly_before_it_expires(
     cache: Cache, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,12 +14,14 @@ import threading
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from functools import wraps
+from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction, isgeneratorfunction
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.diskcache.holders import Held
 from marram.diskcache.memo import Decorator, F, full_name, key_maker
 from marram.diskcache.names import ENOVAL, now
 from marram.diskcache.policy import Name
+from marram.errors import InvalidType
 from marram.foundation.env import new_env, posix_env
 from marram.shared.preloading import load_client
 
@@ -197,7 +199,21 @@ def throttle(
                 sleep(delay_s)
             return function(*args, **kwargs)
 
-        return throttled
+        # A coroutine takes its token when it runs. Otherwise gather() would start all at once.
+        @wraps(function)
+        async def throttled_coroutine(*args: Any, **kwargs: Any) -> Any:
+            import asyncio
+
+            from marram.api.memo.claims import on_thread
+
+            # Import the client now, for on_thread()'s threads (rule threads-import-nothing).
+            load_client()
+            while delay_s := await on_thread(take_token):
+                if isawaitable(sleeping := (sleep_func or asyncio.sleep)(delay_s)):
+                    await sleeping
+            return await function(*args, **kwargs)
+
+        return throttled_coroutine if iscoroutinefunction(function) else throttled
 
     return decorate
 
@@ -212,9 +228,17 @@ def barrier(
     """Decorate a function so that it runs under a Lock, RLock or BoundedSemaphore.
 
     name: the lock's key; by default the function's full name.
+
+    Raises InvalidType for an `async def`, and for a function that yields.
     """
 
     def decorate(function: Any) -> Any:
+        if any(f(function) for f in (iscoroutinefunction, isgeneratorfunction, isasyncgenfunction)):
+            raise InvalidType(
+                f"barrier() cannot guard {function!r:.60}, because its call returns before its "
+                "body runs. Take the lock in that body: `with Lock(cache, name):` in a generator, "
+                "or `async with db.lock(name):` on a handle of marram.open_async()"
+            )
         key = full_name(function) if name is None else name
         lock = lock_factory(cache, key, expire=expire, tag=tag)
 
