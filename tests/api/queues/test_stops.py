@@ -50,6 +50,15 @@ def test_a_signal_stops_all_workers_of_a_loop_and_then_their_host(
     assert received == ([number] if number == signal.SIGTERM else [])
 
 
+def test_a_workers_end_keeps_a_handler_that_was_installed_after_its_start(tmp_path, received):
+    with marram.open(tmp_path, durability="none") as db:
+        jobs = db.queue("x")
+        jobs.put(1)
+        handlers = {jobs: lambda job: signal.signal(signal.SIGTERM, print)}
+        marram.Worker(handlers, same_thread=True).run(until_empty=True)
+    assert signal.getsignal(signal.SIGTERM) is print
+
+
 def test_a_signal_stops_a_worker_on_another_thread_too(tmp_path, received):
     with marram.open(tmp_path, durability="none") as db:
         first, second = db.queue("a"), db.queue("b")
