@@ -177,3 +177,12 @@ def test_a_wrong_schedule_is_refused_at_once(tmp_path, monkeypatch):
         monkeypatch.setitem(sys.modules, "cronsim", None)
         with pytest.raises(marram.Unsupported, match=r"\[cron\]"):
             worker.schedule(jobs, "a", 1, cron="* * * * *")
+
+
+def test_queues_of_two_keyspaces_may_have_schedules_of_one_name(tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
+        worker, tenants = marram.Worker({}), [db.keyspace(1), db.keyspace(2)]
+        for tenant in tenants:
+            worker.schedule(tenant.queue("x"), "daily", 1, every=86400)
+        worker.run(until_empty=True)
+        assert all(b"marram-queues/{x}/schedule/daily" in tenant for tenant in tenants)

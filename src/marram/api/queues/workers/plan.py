@@ -72,8 +72,9 @@ class Plan:
 
     def add(self, schedule: Schedule) -> None:
         """Add a schedule. Raises InvalidArgument if its queue has one of this name."""
+        named = schedule.terms.db._place, schedule.terms.name, schedule.name
         for other in self.schedules:
-            if (other.terms.name, other.name) == (schedule.terms.name, schedule.name):
+            if (other.terms.db._place, other.terms.name, other.name) == named:
                 raise InvalidArgument(f"this worker already has a {schedule}")
         self.schedules.append(schedule)
 
