@@ -323,6 +323,24 @@ def test_a_job_that_this_worker_cannot_call_waits_for_a_newer_one(db, jobs, capl
     assert [(entry.value, entry.attempts) for entry in delayed] == [(each, 1) for each in unfit]
     assert "this worker has no task 'os.system'" in delayed[0].reason
     assert caplog.text.count("cannot be decoded") == len(unfit)
+    assert "this worker has no task 'os.system'" in caplog.text
+
+
+@pytest.mark.parametrize("way", ["task", "handler", "take"])
+def test_the_log_does_not_quote_a_job_that_cannot_be_decoded(db, caplog, way):
+    value, orders = {"price": "secret"}, db.queue("x", Order, attempts=1)
+    if way == "task":
+        calls = db.queue("x", attempts=1)
+        calls.put({"task": calls.task(annotated(Order)).name, "args": [value]})
+        work(calls)
+    elif db.queue("x").put(value) and way == "handler":
+        work({orders: print})
+    else:
+        with pytest.raises(marram.WrongType):
+            orders.take()
+    assert "secret" in orders.entries("dead")[0].reason
+    assert "is dead: cannot be decoded" in caplog.text
+    assert "secret" not in caplog.text
 
 
 def test_a_name_belongs_to_one_function_which_a_notebook_may_define_again(db, jobs):

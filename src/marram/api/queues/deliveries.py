@@ -56,6 +56,8 @@ T = TypeVar("T")
 ATTEMPTS: Final = 5
 """How many attempts a job has if neither its producer nor its worker gives a number."""
 DONE_TEXT: Final = "is done"
+UNDECODABLE: Final = "cannot be decoded"
+NO_TASK: Final = "this worker has no task"
 
 _BACKOFF_MAX_S: Final = 3600.0
 # A result that is too large looks like a transient error: a server disconnects above its request
@@ -240,7 +242,7 @@ class Delivery(Generic[V]):
             # The traceback exceeds the store's max_value_bytes, so leave it out.
             found = await self.terms.steps.run(BURY, (*args, b""))
         self.ended(found, "is dead")
-        logger.warning("%s is dead: %.200s", self, reason or "it has no attempts left")
+        logger.warning("%s is dead: %.200s", self, loggable(reason or "it has no attempts left"))
 
     async def fail(self, error: BaseException) -> None:
         """Retry the job after an exception of its handler, unless that is DoNotRetry."""
@@ -382,6 +384,14 @@ def log_lost(terms: Terms, id_: bytes, *, is_dead: bool) -> None:
     text = "job %s of the queue %r has lost its worker, and %s"
     fate = "is dead" if is_dead else "will run again"
     logger.warning(text, id_.decode(errors="replace"), terms.name, fate)
+
+
+def loggable(reason: str) -> str:
+    """Return a job's reason for the log. A codec's error is left out, as it can quote the value."""
+    what, _, cause = f"{reason}".partition(": ")
+    if what == UNDECODABLE and not cause.startswith(NO_TASK):
+        return f"{what}; `marram queue show` has the reason"
+    return reason
 
 
 def delay_ms(delay: Duration, what: str = "delay") -> int:

@@ -18,7 +18,7 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from marram.api.queues.calls import Call, Function
-from marram.api.queues.deliveries import Delivery, Terms, delay_ms
+from marram.api.queues.deliveries import NO_TASK, Delivery, Terms, delay_ms
 from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration, to_seconds
 
@@ -75,7 +75,7 @@ class Registry:
         if not isinstance(name, str):
             raise ValueError("the job is not a call of a task")
         if name not in self._functions:
-            raise ValueError(f"this worker has no task {name!r:.200}")
+            raise ValueError(f"{NO_TASK} {name!r:.200}")
         return self._functions[name].decode_call(stored)
 
     def run(self, as_job: Callable[[Delivery[Any]], object], job: Delivery[Any]) -> object:
