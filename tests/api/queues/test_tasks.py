@@ -8,6 +8,7 @@ import json
 import math
 import pickle
 import sys
+from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
@@ -50,6 +51,11 @@ class Order(pydantic.BaseModel):
 class Patch(pydantic.BaseModel):
     name: str | None = None
     parts: dict[str, list[Patch]] = {}
+
+
+@pydantic.dataclasses.dataclass(slots=True)
+class Edit:
+    patches: deque[Patch]
 
 
 @pytest.fixture
@@ -115,6 +121,25 @@ def test_a_model_still_knows_which_of_its_fields_were_set(jobs):
     assert [each.model_dump(exclude_unset=True) for each in result.get()] == [
         each.model_dump(exclude_unset=True) for each in patches
     ]
+
+
+def test_a_model_inside_a_dataclass_knows_that_too(jobs):
+    @jobs.task
+    def apply(edit: Edit) -> Edit:
+        return edit
+
+    result = apply.enqueue(Edit(deque([Patch(name="a")])))
+    work(jobs)
+    assert result.get().patches[0].model_fields_set == {"name"}
+
+
+def test_a_bare_dict_may_have_any_plain_keys(jobs):
+    task, counts = jobs.task(annotated(dict)), {7: 1, (1, date.min): 2}
+    result = task.enqueue(counts)
+    work(jobs)
+    assert result.get() == counts
+    with pytest.raises(marram.InvalidType):
+        task.enqueue([(7, 1)])
 
 
 def test_values_without_a_usable_annotation_come_back_exactly(jobs):

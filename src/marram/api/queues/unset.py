@@ -10,7 +10,9 @@ Threading: pure functions.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Mapping
+from dataclasses import fields, is_dataclass
 
 Tree = tuple[list[str], dict[str, "Tree"]]
 
@@ -35,8 +37,8 @@ def _fields_of(value: object) -> list[str]:
     """Return the names of a model's stored fields; [] for any other value."""
     if not hasattr(type(value), "__pydantic_fields_set__"):
         return []
-    fields = getattr(type(value), "model_fields", {})
-    return [name for name, field in fields.items() if not field.exclude]
+    declared = getattr(type(value), "model_fields", {})
+    return [name for name, field in declared.items() if not field.exclude]
 
 
 def _set_in(value: object) -> set[str]:
@@ -44,8 +46,11 @@ def _set_in(value: object) -> set[str]:
 
 
 def _parts_of(value: object) -> Iterable[tuple[object, object]]:
-    if isinstance(value, list | tuple):
+    if isinstance(value, list | tuple | deque):
         return enumerate(value)
     if isinstance(value, Mapping):
         return value.items()
+    if is_dataclass(value):
+        # A field that the constructor does not take may be a link back to the object's parent.
+        return [(each.name, getattr(value, each.name, None)) for each in fields(value) if each.init]
     return [(name, vars(value).get(name)) for name in _fields_of(value)]
