@@ -24,6 +24,7 @@ import marram
 from marram.api.embedded.watch import LocalFeed
 from marram.api.queues import endings
 from marram.api.queues.outages import Outage
+from marram.api.recipes.leases import Lease
 from marram.api.recipes.stepping import Stepper
 from marram.commands.queue_steps import BURY, LOOK_UP, SUCCEED, SUCCEED_AND_TAKE
 from tests.api.client.faces import url_of
@@ -515,20 +516,54 @@ def test_a_result_above_max_bytes_makes_the_job_dead_and_frees_its_slot(tmp_path
             large.get(0)
 
 
+@pytest.mark.parametrize("writes", [30, 31])
 @pytest.mark.parametrize("kind", [marram.OutcomeUnknown, marram.StoreFull])
-def test_a_result_outlasts_an_outage_in_which_nothing_can_be_written(jobs, monkeypatch, kind):
-    run, errors = Stepper.run, []
+def test_a_result_outlasts_an_outage_in_which_nothing_can_be_written(
+    jobs, monkeypatch, kind, writes
+):
+    run, renew, errors = Stepper.run, Lease.renew, []
 
     async def fail(self, step, *args):
         if errors and step in (SUCCEED, SUCCEED_AND_TAKE, BURY):
             raise errors.pop()
         return await run(self, step, *args)
 
+    async def fail_to_renew(self, key):
+        if errors:
+            raise errors.pop()
+        return await renew(self, key)
+
+    def begin_outage():
+        errors.extend([kind("as planned")] * writes)
+        return 7
+
     monkeypatch.setattr(Stepper, "run", fail)
+    monkeypatch.setattr(Lease, "renew", fail_to_renew)
     monkeypatch.setattr(Outage, "pause_s", lambda _: 0)
-    result = jobs.task(lambda: errors.extend([kind("as planned")] * 30) or 7, name="f").enqueue()
+    result = jobs.task(begin_outage).enqueue()
     work(jobs)
     assert (result.get(0), errors) == (7, [])
+
+
+def test_a_refused_result_of_a_job_without_a_lease_costs_only_an_attempt(db, jobs, monkeypatch):
+    run, attempts = Stepper.run, []
+
+    async def fail(self, step, *args):
+        if attempts == [1] and step in (SUCCEED, SUCCEED_AND_TAKE):
+            raise marram.OutcomeUnknown("as planned")
+        return await run(self, step, *args)
+
+    @jobs.task(takes_job=True)
+    def outlast_the_lease(job) -> int:
+        attempts.append(job.attempt)
+        db.delete(b"marram-queues/{x}/held/%s.1" % job.id.encode())
+        return 7
+
+    monkeypatch.setattr(Stepper, "run", fail)
+    monkeypatch.setattr(Outage, "pause_s", lambda _: 0)
+    result = outlast_the_lease.enqueue()
+    work(jobs)
+    assert (result.get(0), attempts) == (7, [1, 2])
 
 
 @pytest.mark.slow

@@ -354,9 +354,17 @@ class Delivery(Generic[V]):
         try:
             return await end()
         except Error as error:
-            may_pass = isinstance(error, OutcomeUnknown | StoreFull)
-            self._refusals += may_pass
-            if not (is_too_long(error) or (may_pass and self._refusals > _REFUSALS_MAX)):
+            if isinstance(error, OutcomeUnknown | StoreFull):
+                # In an outage this small write raises too. The error then does not count, or the
+                # first write after a long outage could be the one that makes the job dead.
+                has_lease = await self.lease.renew(self._lease_key)
+                self._refusals += 1
+                if self._refusals <= _REFUSALS_MAX:
+                    raise
+                if not has_lease:
+                    # The renewal has written nothing, so it does not prove that the store works.
+                    raise self._lost() from error
+            elif not is_too_long(error):
                 raise
             await self.bury(f"its result cannot be stored: {reason_of(error)}", "")
             self.may_retry = False
