@@ -48,8 +48,8 @@ def for_results(values: Codec[Any], *, is_chosen: bool) -> Codec[Any]:
     """
     if not isinstance(values, KindCodec) or (is_chosen and values.kind != "auto"):
         return values
-    decode = partial(_decode, values) if _may_be_plain(values.kind) else values.decode
-    return Codec(partial(_encode, values), decode)
+    # Keep the whole codec. Its decode() alone would be pickled with all globals of a script.
+    return Codec(partial(_encode, values), partial(_decode, values, _may_be_plain(values.kind)))
 
 
 def _encode(values: KindCodec[Any], result: object) -> bytes:
@@ -76,8 +76,9 @@ def _encode(values: KindCodec[Any], result: object) -> bytes:
     return data
 
 
-def _decode(values: Codec[Any], data: bytes) -> object:
-    return _PLAIN.decode(data[1:]) if data.startswith(PLAIN_TAG) else values.decode(data)
+def _decode(values: Codec[Any], may_be_plain: bool, data: bytes) -> object:
+    is_plain = may_be_plain and data.startswith(PLAIN_TAG)
+    return _PLAIN.decode(data[1:]) if is_plain else values.decode(data)
 
 
 def _may_be_plain(kind: object) -> bool:

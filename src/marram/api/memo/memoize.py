@@ -180,7 +180,7 @@ def _for_threads(db: Operations, keys: Keys, results: Results) -> _Calls:
         if stored is None:
             return results.compute(db, key, checks, args, kwargs)
         try:
-            return results.decode(stored)
+            return results.values.decode(stored)
         except _UNDECODABLE:
             pass
         return results.replace(key, checks, stored, args, kwargs)
