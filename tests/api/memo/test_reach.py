@@ -1,6 +1,8 @@
 """A result is served only to the code and the constants that computed it, in any process."""
 
+import inspect
 import os
+import pickle
 import subprocess
 import sys
 import threading
@@ -277,6 +279,60 @@ EDITS = {
             def rate(self): return $
         answer = lambda: db.memoize(name="f", allow_pickle=True)(lambda tax: tax.rate())(Tax())
         """,
+    "a global that an uncalled method assigns": """
+        RATE = $
+        class Shop:
+            def reset(self): global RATE; RATE = 0
+            @db.memoize(ignore=("self",))
+            def price(self): return RATE
+        answer = Shop().price
+        """,
+    "a dict that an uncalled method fills": returning(
+        "Shop().rate('de')",
+        """
+        RATES = {"de": $}
+        class Shop:
+            def rate(self, country): return RATES[country]
+            def store(self, country, rate): RATES[country] = rate
+            def reset(self): self.store("de", 0)
+        """,
+    ),
+    "a class's attribute with an uncalled setter": returning(
+        "Config.read()",
+        """
+        class Config:
+            rate = $
+            @staticmethod
+            def reset(): Config.rate = 0
+            @staticmethod
+            def read(): return Config.rate
+        """,
+    ),
+    "a setter with the name of a dict's method": returning(
+        "Shop().rate()",
+        """
+        class Config:
+            def __init__(self): self.values = {}
+            def update(self, **values): self.values.update(values)
+            def rate(self): return self.values["rate"]
+        class Shop:
+            def rate(self): found = {}; found.update(rate=config.rate()); return found["rate"]
+        config = Config(); config.update(rate=$)
+        """,
+    ),
+    "an object with __setattr__()": returning(
+        "config.rate",
+        """
+        class Config:
+            def __init__(self): object.__setattr__(self, "values", {})
+            def __getattr__(self, name): return self.values[name]
+            def __setattr__(self, name, value): self.values[name] = value
+        config = Config(); config.rate = $
+        """,
+    ),
+    "a long index": returning(
+        "int(INDEX[500])", "import pandas; INDEX = pandas.Index([0] * 500 + [$] + [0] * 500)"
+    ),
     "another method": """
         class Shop:
             @db.memoize(ignore=("self",))
@@ -382,6 +438,17 @@ CHANGES = {
     "a column": (FRAME, "DATA.to_csv()", "DATA['n'] *= 10"),
     "a cell": (FRAME, "DATA.to_csv()", "DATA.loc[1, 's'] = 'b'"),
     "a label": (FRAME, "DATA.to_csv()", "DATA.columns = ['m', 's']"),
+    "an index's name": (FRAME, "DATA.to_csv()", "DATA.index.name = 'row'"),
+    "an index's zone": (
+        FRAME + "; DATA.index = pandas.date_range('2026', periods=2, tz='UTC')",
+        "DATA.to_csv()",
+        "DATA.index = DATA.index.tz_convert('Asia/Tokyo')",
+    ),
+    "numbers that become texts": (
+        "import pandas; DATA = pandas.Series([1, 2], dtype=object)",
+        "repr(DATA[0])",
+        "DATA = pandas.Series(['1', '2'], dtype=object)",
+    ),
     "a connection": (CONNECTING + "DATA = connect(1)", "read(DATA)", "DATA = connect(2)"),
     "one in a dict": (CONNECTING + "D = {0: connect(1)}", "read(D[0])", "D[0] = connect(2)"),
     "one in a class": (CONNECTING + "class D: c = connect(1)", "read(D.c)", "D.c = connect(2)"),
@@ -684,17 +751,81 @@ def test_the_current_app_and_the_active_language_count(db, run, flask, caplog):
     for name, django.language in ("ad", "bd", "af", "ad", "bd"):
         flask.now = apps[name]
         assert program.answer() == name + django.language
-    # The reach is read, and logged, once for each pair.
-    assert len(db) == len(caplog.messages) == 3
+    # The reach is read, and logged, once for each app.
+    assert (len(db), len(caplog.messages)) == (3, 2)
 
 
-def test_the_active_zone_counts(run):
+@pytest.mark.parametrize(
+    "source",
+    [
+        "from django import show",
+        "import django\ndef show(): return django.show()",
+        "def show(): from django import show; return show()",
+        "import django\nclass Row(django.Model): ...\ndef show(): return Row().query()",
+    ],
+)
+def test_the_active_zone_counts_for_all_code_that_uses_django(db, run, source):
     run("settings = argparse.Namespace(configured=True)", "django.conf")
-    source = "def get_current_timezone_name(): return zone\ndef localtime(): return zone"
-    django = run(source, "django.utils.timezone", "/venv/site-packages/django/timezone.py")
-    program = run(returning("timezone.localtime()"), timezone=django)
-    for django.zone in "aba":
-        assert program.answer() == django.zone
+    timezone = run("def get_current_timezone_name(): return zone", "django.utils.timezone")
+    library = "def show(): return timezone.zone\nclass Model: query = staticmethod(show)"
+    run(library, "django", "/venv/site-packages/django/__init__.py", timezone=timezone)
+    program = run(returning("show()", source) + "\n@db.memoize()\ndef plain(): return 1")
+    for timezone.zone in "aba":
+        assert (program.answer(), program.plain()) == (timezone.zone, 1)
+    assert len(db) == 3
+    assert program.answer.forget()
+    assert len(db) == 1
+
+
+def test_the_locale_of_flask_babel_counts(run):
+    source = "def get_locale(): return locale\ndef gettext(): return locale"
+    babel = run(source, "flask_babel", "/venv/site-packages/flask_babel.py")
+    program = run(returning("_()"), _=babel.gettext)
+    for babel.locale in "aba":
+        assert program.answer() == babel.locale
+
+
+@pytest.mark.parametrize(
+    ("path", "source"),
+    [
+        ("render", "from flask import render\ndef helper(): return render()"),
+        ("render", "def helper(): from flask import render; return render()"),
+        ("flask.render", "import flask\ndef helper(): return flask.render()"),
+    ],
+)
+def test_a_template_of_flask_is_refused_because_it_can_read_the_session(run, flask, path, source):
+    file = "/venv/site-packages/flask/templating.py"
+    flask.render = run("def render(): return 'page'", "flask.templating", file).render
+    source = returning("helper()", source)
+    with pytest.raises(marram.InvalidType, match=rf"template .* ignore=\('{path}',\)"):
+        run(source).answer()
+    assert run(source.replace("memoize()", f"memoize(ignore=('{path}',))")).answer() == "page"
+
+
+def test_a_statement_of_sqlalchemy_counts_by_its_text(run):
+    source = "class TextClause:\n def __init__(self, text): self.text, self._bindparams = text, {}"
+    sql = run(source, "sqlalchemy.sql.elements", "/venv/site-packages/sqlalchemy/elements.py")
+    for text in "ab":
+        assert run(returning("QUERY.text"), QUERY=sql.TextClause(text)).answer() == text
+
+
+ORDERING = (
+    "lock = threading.Lock()\n"
+    "@dataclasses.dataclass\nclass Order: count: int\n"
+    "def order() -> Order: return Order(1)\n"
+    "memoized = shared.memoize($)(order)"
+)
+
+
+@pytest.mark.parametrize("options", ["", "value=Order"])
+def test_a_scripts_function_is_pickled_without_the_scripts_other_globals(run, tmp_path, options):
+    """joblib and Dask pickle such a function by value, so they pickle its closure."""
+    with marram.open(tmp_path, shared=True) as shared:
+        script = run(ORDERING.replace("$", options), shared=shared)
+        results = inspect.getclosurevars(script.memoized).nonlocals["results"]
+        copy = pickle.loads(pickle.dumps(results))
+        copy._db.close()
+    assert copy.values.decode(b'{"count":2}') == script.Order(2)
 
 
 @pytest.mark.parametrize(
@@ -893,6 +1024,24 @@ HEALTHY = {
             def price(self): return self.rate
         service = Service()
         for _ in range(uses + 1): service.record()
+        def helper(): service.price()
+        """,
+    "globals that only other callers change": """
+        requests, CACHE = 0, {}
+        class Service:
+            def other(self):
+                global requests
+                requests += 1; CACHE[time.time()] = requests, len(CACHE)
+            def price(self): return 1
+        for _ in range(uses + 1): Service().other()
+        def helper(): Service().price()
+        """,
+    "a global that a method's method changes": """
+        TIMES = [time.time()]
+        class Service:
+            def note(self): TIMES.append(time.time())
+            def price(self): self.note(); return len(TIMES)
+        service = Service()
         def helper(): service.price()
         """,
     "a client that a constructor connects": """

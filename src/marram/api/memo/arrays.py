@@ -19,8 +19,8 @@ def is_array(kind: type) -> bool:
 
 
 def is_table(kind: type) -> bool:
-    """Return whether a class is pandas' DataFrame or Series."""
-    return kind.__name__ in ("DataFrame", "Series") and package_of(kind) == "pandas"
+    """Return whether a class is pandas' DataFrame, Series or Index."""
+    return kind.__name__.endswith(("DataFrame", "Series", "Index")) and package_of(kind) == "pandas"
 
 
 def is_frozen(array: Any) -> bool:
@@ -37,11 +37,13 @@ def stamp_of_array(array: Any) -> object:
 
 
 class TableCopy:
-    """A copy of a DataFrame or a Series that `!=` compares as a whole."""
+    """A copy of a table that `!=` compares as a whole."""
 
     def __init__(self, table: Any) -> None:
         # From pandas 3 on, a shallow copy shares the memory only until the table is written.
         self._table = table.copy(deep=sys.modules["pandas"].__version__[:2] in ("1.", "2."))
 
     def __ne__(self, table: Any) -> bool:
-        return not self._table.equals(table)
+        # equals() overlooks the name and the zone of an index.
+        axes = zip(*(getattr(each, "axes", [each]) for each in (self._table, table)), strict=True)
+        return not (self._table.equals(table) and all(old.identical(new) for old, new in axes))

@@ -2,7 +2,11 @@
 
 Such a global is one object, so no check sees its value change. A function that can read it is
 refused. The value does not count instead, because with a request's id no call would ever hit.
-Flask's `current_app` and Django's active language and zone have few values, so those do count.
+Flask's templates can read the request too, so the functions that render them are refused.
+
+Flask's `current_app` and the *locale*, which is the active language and zone, have few values, so
+those do count. Django reads the locale in templates, URLs, forms and queries. So it counts for all
+code that uses Django.
 
 All methods of a class are tracked, but a model's save() may read the user without any effect on a
 function that is given the model. So a read is refused only in code that the function can call.
@@ -14,14 +18,15 @@ Threading: any thread.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Set
-from types import FunctionType, ModuleType
+from collections.abc import Set
+from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-from marram.api.codecs.plain_classes import full_name, name_of
+from marram.api.codecs.plain_classes import full_name
 from marram.api.memo.forms import package_of
 from marram.api.memo.state import MISSING, Place
 from marram.errors import InvalidType
+from marram.foundation.env.alarms import ignoring
 
 _THREAD_LOCALS: Final = {"_thread": "_local", "eventlet": "local", "gevent": "local"}
 _OTHERS: Final = {
@@ -34,9 +39,6 @@ _OTHERS: Final = {
 }
 # These packages call methods of any name, such as validators.
 _WITH_HOOKS: Final = ("marshmallow", "pydantic", "rest_framework")
-_TRANSLATION: Final = "django.utils.translation"
-_TIMEZONE: Final = "django.utils.timezone"
-_LAZY_TEXT: Final = "django.utils.functional.lazy.<locals>.__proxy__"
 
 
 class Read(NamedTuple):
@@ -63,6 +65,13 @@ class Read(NamedTuple):
 
     def refusal(self, function_name: str) -> InvalidType:
         """Return the error for a function that can make this read."""
+        if is_renderer(self.holder):
+            return InvalidType(
+                f"memoize() cannot tell the results of {function_name} apart by {self.path}, "
+                "because a template can read the request, the session and the current user. Make "
+                "sure that it shows none of them, or that they are in key=, and pass "
+                f"ignore={(self.path,)!r}"
+            )
         return InvalidType(
             f"memoize() cannot tell the results of {function_name} apart by {self.path}, because "
             f"the value of a {full_name(type(self.holder))} differs between requests or threads. "
@@ -90,31 +99,46 @@ def is_thread_local(kind: type) -> bool:
     return any(base.__name__ == _THREAD_LOCALS.get(package_of(base)) for base in kind.__mro__)
 
 
-def getter_of(value: Any) -> Callable[[], object] | None:
-    """Return the function that finds what counts for `current_app`, a translation or a zone."""
-    kind = type(value)
-    if kind is FunctionType or kind is ModuleType:
-        space = value.__globals__ if kind is FunctionType else vars(value)
-        return {_TRANSLATION: _language, _TIMEZONE: _zone}.get(space.get("__name__", ""))
-    if package_of(kind) == "werkzeug":
-        return _app if value is getattr(sys.modules.get("flask"), "current_app", None) else None
-    return _language if name_of(kind) == _LAZY_TEXT and _TRANSLATION in sys.modules else None
+def is_renderer(value: object) -> bool:
+    """Return whether a value is a function of Flask's that renders a template."""
+    return type(value) is FunctionType and value.__module__ == "flask.templating"
 
 
-def _app() -> object:
+def varies(value: object) -> bool:
+    """Return whether what a library's global stands for differs between requests or threads."""
+    return is_per_context(type(value)) or is_renderer(value)
+
+
+def is_current_app(value: object) -> bool:
+    """Return whether a value is Flask's `current_app`."""
+    flask = sys.modules.get("flask") if package_of(type(value)) == "werkzeug" else None
+    return flask is not None and value is flask.current_app
+
+
+def current_app() -> object:
+    """Return Flask's present app, or MISSING."""
     try:
         return sys.modules["flask"].current_app._get_current_object()
     except RuntimeError:
         return MISSING
 
 
-def _language() -> object:
-    return sys.modules[_TRANSLATION].get_language() if _has_settings() else None
+def _locale_of_django() -> object:
+    if "django.conf" not in sys.modules or not sys.modules["django.conf"].settings.configured:
+        return None
+    # Only a module that has been imported can have activated a language or a zone.
+    languages, zones = map(sys.modules.get, ("django.utils.translation", "django.utils.timezone"))
+    return languages and languages.get_language(), zones and zones.get_current_timezone_name()
 
 
-def _zone() -> object:
-    return sys.modules[_TIMEZONE].get_current_timezone_name() if _has_settings() else None
+def _locale_of_babel() -> object:
+    found = []
+    # Outside a request, the program's selectors may raise anything.
+    with ignoring(Exception):
+        found.append(str(sys.modules["flask_babel"].get_locale()))
+        found.append(str(sys.modules["flask_babel"].get_timezone()))
+    return found
 
 
-def _has_settings() -> bool:
-    return "django.conf" in sys.modules and sys.modules["django.conf"].settings.configured
+LOCALES: Final = {"django": _locale_of_django, "flask_babel": _locale_of_babel}
+"""For each package that has a locale, the function that returns it."""

@@ -35,7 +35,7 @@ from marram.api.memo.bound import (
     bound_into_key,
 )
 from marram.api.memo.checks import Checks, State
-from marram.api.memo.contexts import is_per_context
+from marram.api.memo.contexts import varies
 from marram.api.memo.forms import NOTHING, Form, digest_of, json_of
 from marram.api.memo.layers import layers_of
 from marram.api.memo.program import Program
@@ -73,12 +73,14 @@ class Reading:
 
     before_arguments: the same with a comma, if an item precedes the arguments.
     closing: the part of a key after the digest: a brace, and with track_code /cCODE (keys.py).
+    locales: as in Reach. Each call adds their present values, so one reading serves all languages.
     """
 
     begun: blake2b
     before_arguments: blake2b
     closing: bytes
     checks: Checks
+    locales: Sequence[Callable[[], object]]
 
 
 class _BoundValues(NamedTuple):
@@ -146,7 +148,7 @@ class Identity:
         if reading is not None:
             if not reading.checks.have_failed():
                 return reading
-            # Requests in several languages take turns, so each language keeps its reading.
+            # The requests of several apps take turns, so each app keeps its reading.
             reading = self.readings.get((which, reading.checks.contexts()))
         if reading is None or reading.checks.have_failed():
             roots = [*(code or {}).values(), *([] if hidden is None else [hidden])]
@@ -180,6 +182,7 @@ class Identity:
             bound = self._bound = self._read_bound(is_first=False)
         items, tracked, code, checks = bound
         closing = b"}"
+        locales: Sequence[Callable[[], object]] = ()
         if self._terms.code_hash:
             roots = [*code, *self._terms.code_of_format, *roots]
             reach = reach_of(
@@ -189,11 +192,11 @@ class Identity:
             rest = digest_of(b",".join([self.memo.prefix, *items, *tracked]))
             marks = marks_of(self._name, rest, reach.formless)
             closing += b"/c" + digest_of(json_of([rest, marks])).encode()
-            checks = reach.checks
+            checks, locales = reach.checks, reach.locales
         begun = blake2b(b"[" + b",".join(items), digest_size=16)
         before_arguments = begun.copy()
         before_arguments.update(b"," if items else b"")
-        return Reading(begun, before_arguments, closing, checks)
+        return Reading(begun, before_arguments, closing, checks, locales)
 
     def _read_bound(self, *, is_first: bool) -> _BoundValues:
         terms, memo, checks = self._terms, self.memo, Checks(self._state)
@@ -245,7 +248,7 @@ def _has_name(space: Mapping[str, object], name: str, *, is_own: bool) -> bool:
     """Return whether tracked code may find a name in a module, or in its functions' closures."""
     if not is_own:
         # A function may import Flask's `request` itself.
-        return name in space and is_per_context(type(space[name]))
+        return name in space and varies(space[name])
     functions = (each for each in [*space.values()] if type(each) is FunctionType)
     return name in space or any(name in each.__code__.co_freevars for each in functions)
 

@@ -4,6 +4,7 @@
     marram-memo/NAME/VERSION/{DIGEST}/cCODE/oORDER    a result that also depends on an order
 
 With allow_pickle=True, +pickle follows VERSION. With track_code=False, /cCODE is left out.
+If the code may read a language or a zone (contexts.py), their hash /lLOCALE follows CODE.
 DIGEST is the hash of the bound values and the arguments' forms, in which dicts are sorted. ORDER is
 the hash of their real orders, which a function can see. CODE is the hash of the function's code and
 of all that it uses. Processes may differ in CODE, so forget() deletes all keys with its DIGEST.
@@ -142,6 +143,8 @@ class Keys:
         digest = (reading.before_arguments if parts else reading.begun).copy()
         digest.update(b",".join(parts) + b"]")
         key = self._opening + hexlify(digest.digest()) + reading.closing
+        if reading.locales:
+            key += b"/l" + digest_of(ascii([each() for each in reading.locales]).encode()).encode()
         if forms is not None or self._handling:
             key += self._order([] if forms is None else forms.orders, args, kwargs)
         return key, reading.checks

@@ -53,11 +53,14 @@ from marram.api.memo.classes import annotation_form, settings_of
 from marram.api.memo.code import code_hash
 from marram.api.memo.contents import content_hash
 from marram.api.memo.contexts import (
+    LOCALES,
     Read,
-    getter_of,
+    current_app,
     is_called_by_library,
+    is_current_app,
     is_per_context,
     is_thread_local,
+    varies,
 )
 from marram.api.memo.forms import BY_REPR, NOTHING, Form, digest_of, json_of, package_of, state_of
 from marram.api.memo.layers import layers_of, wrapt_function_of
@@ -104,8 +107,10 @@ _PARTS: Final = {
     "collections.UserList": ("data",),
     "configparser.RawConfigParser": ("_defaults", "_sections"),
     "configparser.SectionProxy": ("name", "parser"),
+    "django.utils.functional.lazy.<locals>.__proxy__": ("_args",),
     "functools.partial": ("func", "args", "keywords"),
     "functools.partialmethod": ("func", "args", "keywords"),
+    "sqlalchemy.sql.elements.TextClause": ("text", "_bindparams"),
 }
 # A form with more items than this is replaced by its hash, so that large data takes little memory.
 _LONG: Final = 100
@@ -139,12 +144,14 @@ class Reach(NamedTuple):
     """The hash of a function's reach, in hex, and the checks of all that it has read.
 
     places, formless: as in BoundForms. They are not in the hash.
+    locales: the functions that return the locales which the code may read (contexts.py).
     """
 
     digest: str
     checks: Checks
     places: list[tuple[str, int]]
     formless: list[tuple[str, object]]
+    locales: list[Callable[[], object]]
 
 
 def reach_of(
@@ -165,7 +172,9 @@ def reach_of(
     _logger.debug("the globals in the keys of %s: %s", memo.prefix.decode(), names)
     objects = {id(value): value for _, value in walk.formless}.values()
     contents: Form = [content_hash(value, checks) for value in objects]
-    return Reach(digest_of(json_of([form, contents])), checks, walk.places, walk.formless)
+    locales = [locale for package, locale in LOCALES.items() if package in walk.packages]
+    digest = digest_of(json_of([form, contents]))
+    return Reach(digest, checks, walk.places, walk.formless, locales)
 
 
 def _context_reads(memo: Memo, roots: Sequence[object]) -> list[Read]:
@@ -189,12 +198,14 @@ class _Walk(BoundForms):
     """Makes the forms of all nodes once.
 
     globals: the names of the globals that have counted.
+    packages: the top-level packages of the values and imports that were met.
     reads: the reads of a global of each request.
     """
 
     def __init__(self, program: Program, known: _Known, checks: Checks) -> None:
         super().__init__(frozenset())
         self.globals: set[str] = set()
+        self.packages: set[str] = set()
         self.reads: list[Read] = []
         self._program = program
         self._known = known
@@ -254,9 +265,11 @@ class _Walk(BoundForms):
         if kind is int:
             # JSON would refuse an int with very many digits.
             return ["int", hex(value)]
-        if (getter := getter_of(value)) is not None:
-            return self._of_context(value, getter, path)
-        if is_per_context(kind):
+        self.packages.add(_package_behind(value))
+        if is_current_app(value):
+            app = self._check.context(current_app)
+            return NOTHING if app is MISSING else self.of(app, path)
+        if varies(value):
             self._note_read(value, None, path)
             if not self._is_own_class(kind):
                 return ["object", name_of(kind)]
@@ -285,13 +298,6 @@ class _Walk(BoundForms):
                 raise
             check_stack()
             return self._formless(value, path)
-
-    def _of_context(self, value: Any, getter: Callable[[], object], path: str) -> Form:
-        """Return the form of `current_app`, or of a translation in the active language."""
-        present = self._check.context(getter)
-        # A lazy text of Django's keeps its message in _args.
-        own = _label(value), vars(value).get("_args") if not is_per_context(type(value)) else None
-        return NOTHING if present is MISSING else self.of((*own, present), path)
 
     def _of_environment(self) -> list[Form]:
         """Return the forms of the environment variables that are set, and that some code reads."""
@@ -404,9 +410,12 @@ class _Walk(BoundForms):
         return form if len(form) > 2 else self._formless(value, path)
 
     def _table(self, table: Any, path: str) -> list[Form]:
-        types = ascii([*table.dtypes.items()])
+        pandas = sys.modules["pandas"]
+        # The hash of a row is the same for 1 and "1", and has no name or zone of the index.
+        contents = [pandas.api.types.infer_dtype(column) for _, column in table.items()]
+        types = ascii([*table.dtypes.items(), contents, table.index[:0], table.columns.names])
         try:
-            rows = sys.modules["pandas"].util.hash_pandas_object(table, categorize=False)
+            rows = pandas.util.hash_pandas_object(table, categorize=False)
         except (TypeError, ValueError):
             # Some cells are lists.
             return [types, self._unchecked(table.to_dict("split"), path)]
@@ -454,14 +463,13 @@ class _Walk(BoundForms):
     def _body(self, function: FunctionType) -> Form:
         code, space = self._check.code(function), function.__globals__
         uses = uses_of(code)
-        self._known.state.update(changed_by(function))
+        self._known.state.update(self._methods.note_code(function))
         self._known.handed.update(changed_by(function, uses.handed))
         self._known.attributes |= uses.attributes
         self._environment |= uses.environment
         self._texts |= uses.texts
         if uses.reads_by_text:
             self._known.attributes.add(_ANY_METHOD)
-        self._methods.note_code(function)
         self._known.attributes |= {_CAPTURING, "getdoc"}.intersection(code.co_names)
         forms: list[Form] = [code_hash(code), self._docstring(function)]
         for use in self._reads(function):
@@ -626,10 +634,10 @@ class _Walk(BoundForms):
         for step in steps:
             name = step if isinstance(step, str) else "".join(step)
             if path and is_per_context(type(value)):
-                if (getter := getter_of(value)) is None:
+                if not is_current_app(value):
                     self._note_read(value, name or None, path)
                     return self._node(value, path) if self._is_own_class(type(value)) else NOTHING
-                if (value := self._check.context(getter)) is MISSING:
+                if (value := self._check.context(current_app)) is MISSING:
                     break
             is_global = not path or (issubclass(type(value), ModuleType) and name == step)
             space = self._space(value, step) if path else value
@@ -668,7 +676,7 @@ class _Walk(BoundForms):
             return value if step and is_dict and step[0] in value else None
         if issubclass(kind, ModuleType):
             space = object.__getattribute__(value, "__dict__")
-            return vars(value) if self._program.has(value) or _varies(space.get(step)) else None
+            return vars(value) if self._program.has(value) or varies(space.get(step)) else None
         if name_of(kind) == _DJANGOS_SETTINGS and step.isupper():
             with ignoring(Exception):  # the settings are not configured, or lack this name
                 return {step: getattr(value, step)}
@@ -686,8 +694,9 @@ class _Walk(BoundForms):
 
     def _import(self, statement: Import, function: FunctionType) -> Form:
         if (full_name := self._program.own_module(statement.module, function.__globals__)) is None:
+            self.packages.add(statement.module.partition(".")[0])
             space = getattr(sys.modules.get(statement.module), "__dict__", {})
-            names = (name for name in statement.names if _varies(space.get(name)))
+            names = (name for name in statement.names if varies(space.get(name)))
             return [self._part(space, ((name,),), "") for name in names] or NOTHING
         if (module := imported(full_name)) is None:
             # The import may succeed later, as when it has failed because it is circular.
@@ -805,9 +814,12 @@ def _is_lazy_proxy(value: object) -> bool:
     return poses and package_of(kind) != "celery" and wrapt_function_of(value) is None
 
 
-def _varies(value: object) -> bool:
-    """Return whether what a library's global stands for differs between requests or threads."""
-    return is_per_context(type(value)) or getter_of(value) is not None
+def _package_behind(value: Any) -> str:
+    """Return the top-level package of a module, a function, a class or an object's class."""
+    kind = type(value)
+    if kind is ModuleType or kind is FunctionType:
+        return str(value.__name__ if kind is ModuleType else value.__module__).partition(".")[0]
+    return package_of(value if issubclass(kind, type) else kind)
 
 
 def _held_by(value: Any) -> Iterator[object]:

@@ -4,8 +4,8 @@ A counter, a cache in a dict, or a lazily made client is no input of the functio
 counted, each computation would invalidate all results. This module finds the objects that the
 changes in a function's bytecode (uses.py) refer to. It runs none of the program's code.
 
-What a method changes in its object is state if the tracked code can call that method. A setter that
-only other code or a constructor calls changes an input.
+What a method changes, in its object or in a global, is state if the tracked code can call it.
+A setter that only other code or a constructor calls changes an input.
 
 Not here: which functions are tracked (reach.py, bound.py).
 Threading: each object by one thread at a time.
@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import inspect
 from collections import defaultdict, deque
-from collections.abc import Iterator, Set
+from collections.abc import Iterator, Mapping, Set
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final, TypeAlias
 
@@ -74,42 +74,51 @@ def changed_by(function: FunctionType, among: Set[Use] | None = None) -> Iterato
 
 
 class Methods:
-    """Finds the state that methods keep in their objects and classes.
+    """Finds the state that methods keep in their objects, their classes and globals.
 
     A method is known by its name alone, because the bytecode does not show an object's class.
     """
 
     def __init__(self) -> None:
-        # For each method's name, this has the attributes that it reads. "" stands for other code.
-        self._reads: dict[str, set[str]] = defaultdict(set)
-        # These names may be called on an object of the program.
-        self._called: set[str] = set()
+        # For each method's name, these have what it uses. "" stands for other code.
+        self._reads: dict[str, set[str]] = defaultdict(set)  # attributes
+        self._calls: dict[str, set[str]] = defaultdict(set)  # those that may be the program's
+        self._variables: dict[str, set[str]] = defaultdict(set)  # globals and closure variables
         self._methods: list[tuple[str, FunctionType, object]] = []
+        # These methods change something beside their object, and no code so far calls them.
+        self._setters: list[tuple[str, FunctionType]] = []
 
-    def note_code(self, function: FunctionType) -> None:
-        """Note a function or a method of the tracked code."""
+    def note_code(self, function: FunctionType) -> Set[Place]:
+        """Note a function or a method of the tracked code; return the state that it surely has."""
         uses = uses_of(function.__code__)
         outer, _, name = function.__code__.co_qualname.rpartition(".")
+        is_by_name = outer and not outer.endswith("<locals>") and not _is_implicit(name)
+        caller = name if is_by_name else ""
         # Neither json.load() nor a local set's add() calls the program's methods of these names.
-        others: set[Step] = set() if outer else set(CHANGING_METHODS)
+        others: set[Step] = set() if outer and uses.changes else set(CHANGING_METHODS)
+        own: set[Step] = set()
         for use in uses.reads:
             is_module = type(function.__globals__.get(use.name)) is ModuleType
             others.update(use.steps[:is_module])
-            self._called |= uses.attributes.intersection(use.steps[is_module:])
-        self._called |= uses.attributes - others
+            own.update(use.steps[is_module:])
+            self._variables[caller].add(use.name)
+        read = uses.attributes
         if name in _CONSTRUCTORS:
             # It works on a new object. Others are affected only through a global or a closure.
-            self._reads[""].update(
-                step for use in uses.reads for step in use.steps if isinstance(step, str)
-            )
-        else:
-            is_by_name = outer and not outer.endswith("<locals>") and not _is_implicit(name)
-            self._reads[name if is_by_name else ""] |= uses.attributes
+            read = read.intersection(step for use in uses.reads for step in use.steps)
+            read = read.difference(_ITEM_SETTERS)
+        self._reads[caller] |= read
+        self._calls[caller] |= read - (others - own)
+        changed = {*changed_by(function)}
+        if changed and caller not in _reached(self._calls):
+            self._setters.append((name, function))
+            return set()
+        return changed
 
     def note_call(self, name: str) -> None:
         """Note that a method is called without its name, as the memoized function itself is."""
         self._reads[""].add(name)
-        self._called.add(name)
+        self._calls[""].add(name)
 
     def note_method(self, name: str, method: FunctionType, owner: object) -> None:
         """Note that a method can be called on an object or a class."""
@@ -123,20 +132,33 @@ class Methods:
 
         read_by_text: the id() of each object of which any attribute may be read.
         """
-        read: set[str] = set()
-        names = {""}
-        while names:
-            read |= names
-            names = set().union(*(self._reads[name] for name in names)) - read
+        read, called = _reached(self._reads), _reached(self._calls)
+        variables = set().union(*(self._variables[name] for name in called))
+        for name, method in self._setters:
+            for use in uses_of(method.__code__).changes:
+                attributes = [step for step in use.steps if isinstance(step, str)]
+                is_read = attributes[-1] in read if attributes else use.name in variables
+                if name in called or not is_read:
+                    state.update(changed_by(method, {use}))
         for name, method, owner in self._methods:
             has_items_set = name in _ITEM_SETTERS and (id(owner), None) in state
             for steps in _changed_through_self(method, owner):
-                if (name in read and name in self._called) or _is_implicit(name) or has_items_set:
+                if name in called or _is_implicit(name) or has_items_set:
                     state.update(_places(owner, steps))
                 elif id(owner) not in read_by_text:
                     # Other callers may keep a counter or a log that the tracked code never reads.
                     unread = uses_of(method.__code__).attributes - read
                     state.update((id(owner), each) for each in unread if each == steps[0])
+
+
+def _reached(uses: Mapping[str, Set[str]]) -> set[str]:
+    """Return the names that "" uses, those that the methods among them use, and so on."""
+    found: set[str] = set()
+    names = {""}
+    while names:
+        found |= names
+        names = {each for name in names for each in uses.get(name, ())} - found
+    return found
 
 
 def _is_implicit(name: str) -> bool:
