@@ -93,17 +93,17 @@ class Postgres:
         (self._directory / "data" / "standby.signal").touch()
         self.start()
 
-    def dump(self) -> bytes:
+    def dump(self, *options: str) -> bytes:
         """Its database as SQL, from pg_dump."""
-        return self._client("pg_dump")
+        return self._client("pg_dump", *options, "postgres")
 
-    def restore(self, dump: bytes, *, stops: bool = True) -> None:
+    def restore(self, dump: bytes, *, stops: bool = True, database: str = "postgres") -> None:
         """Run the SQL of a dump. stops: at the first error, which psql does not do by default."""
-        self._client("psql", "-Xq", "-v", f"ON_ERROR_STOP={int(stops)}", given=dump)
+        self._client("psql", "-Xq", "-v", f"ON_ERROR_STOP={int(stops)}", database, given=dump)
 
     def _client(self, program: str, *options: str, given: bytes = b"") -> bytes:
-        where = ["-h", str(self._directory), "-p", str(self._port), "-U", "marram", "postgres"]
-        command = [str(self._programs / program), *options, *where]
+        where = ["-h", str(self._directory), "-p", str(self._port), "-U", "marram"]
+        command = [str(self._programs / program), *where, *options]
         return subprocess.run(command, input=given, stdout=subprocess.PIPE, check=True).stdout
 
     def session(self) -> psycopg.Connection[Any]:

@@ -399,7 +399,8 @@ def test_a_feed_reads_past_a_large_commit_whose_watermark_was_lost(db, sql):
 def test_a_role_whose_transactions_are_read_only_can_read(role, db, sql, schema):
     db.put(b"k", b"v")
     sql.execute(f"ALTER ROLE {schema} SET default_transaction_read_only = on")
-    sql.execute("DELETE FROM marram_marks")  # so a reader has to wait for the disk by itself
+    # A reader then has to wait for the disk by itself.
+    sql.execute("DELETE FROM marram_marks WHERE sequence > 1")
     with marram.connect(role) as reader:
         assert reader.get(b"k") == b"v"
         assert not reader.compare_and_set(b"k", b"other", b"")

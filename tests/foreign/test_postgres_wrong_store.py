@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from concurrent.futures import ThreadPoolExecutor
-from itertools import pairwise
 
 import pytest
 
 import marram
 from marram.api.recipes.passing import is_passing
+from tests.api.client.faces import driver_of
 from tests.foreign.postgres_server import postgres
 from tests.foreign.test_postgres import db, run, schema, sql, url  # noqa: F401
 from tests.foreign.test_postgres_failover import SETTINGS, connect, replicated
@@ -75,38 +76,70 @@ def test_a_handle_does_not_create_its_store_a_second_time(db, sql, schema):
         db.get(b"k")
 
 
-def test_no_call_answers_or_writes_while_a_dump_is_being_restored():
-    with postgres(*SETTINGS) as server, connect(url := server.url("app")) as db:
-        db[b"k"] = b"v"
-        dump = server.dump()
-        # psql would refuse the \unrestrict of a newer pg_dump in a part without its \restrict.
-        dump = b"\n".join(line for line in dump.split(b"\n") if b"restrict " not in line)
-        first_key = b"ALTER TABLE ONLY app.marram_epochs"
-        starts = b"COPY app.marram_epochs", b"COPY app.marram_keys", first_key
-        cuts = [0, *map(dump.index, starts)]
-        calls = [
-            lambda: db.get(b"k"),
-            lambda: db.get_many([b"k"]),
-            lambda: list(db.scan(limit=1)),
-            lambda: list(db.scan()),
-            lambda: len(db),
-            lambda: db.put(b"k", b"lost"),
-            lambda: db.delete(b"k"),
-            lambda: db.queue("q").put(1),
-        ]
-        with server.session() as sql:
-            sql.execute("DROP SCHEMA app CASCADE")
-        for start, stop in pairwise(cuts):
-            server.restore(dump[start:stop])
-            for call in calls:
-                with pytest.raises(marram.ServerError, match="restore") as refused:
-                    call()
-                assert is_passing(refused.value)
+TRUNCATE = "TRUNCATE " + ", ".join(
+    f"app.marram_{name}" for name in ("head", "keys", "history", "marks", "epochs")
+)
+
+
+@pytest.mark.parametrize("login", ["marram", "writer:p"])
+@pytest.mark.parametrize(
+    ("emptying", "options"),
+    [
+        ("DROP SCHEMA app CASCADE", []),
+        ("DROP DATABASE postgres WITH (FORCE)", ["--create"]),
+        ("ALTER TABLE app.marram_keys DROP CONSTRAINT marram_keys_pkey", ["-c", "--if-exists"]),
+        (TRUNCATE, ["--data-only"]),
+    ],
+    ids=["schema", "database", "clean", "data"],
+)
+def test_at_each_step_of_a_restore_a_call_is_right_or_its_error_makes_workers_wait(
+    login, emptying, options
+):
+    with postgres(*SETTINGS) as server:
+        connect(server.url("app")).close()
+        server.restore(b"""CREATE ROLE writer LOGIN PASSWORD 'p';
+            GRANT USAGE ON SCHEMA app TO writer; GRANT ALL ON ALL TABLES IN SCHEMA app TO writer""")
+        with connect(server.url("app", login)) as db:
+            db[b"k"] = b"v"
+            calls = [
+                lambda: db.get(b"k") == b"v",
+                lambda: db.get_many([b"k"]) == [b"v"],
+                lambda: list(db.scan(limit=1)) == [(b"k", b"v")],
+                lambda: list(db.scan()) == [(b"k", b"v")],
+                lambda: len(db) == 1,
+                lambda: db.put(b"k", b"v") is None,
+                lambda: not db.compare_and_set(b"k", None, b"lost"),
+                lambda: db.queue("q").take(timeout=0) is None,
+            ]
+            # psql would refuse the \unrestrict of a newer pg_dump in a part without its \restrict.
+            dump = re.sub(rb"(?m)^.(un)?restrict .*|^.connect .*", b"", server.dump(*options))
+            steps = re.split(rb"(?m)^(?=-- (?:Data for )?Name: |DROP |ALTER .* DROP )", dump)
+            for step in (emptying.encode(), *steps[1:]):
+                is_outside = re.search(rb"(DROP|CREATE) DATABASE", step)
+                server.restore(step, database="template1" if is_outside else "postgres")
+                for call in calls:
+                    driver_of(db)._upkeep_at_ns = 0
+                    assert is_right_or_waits(call), step
+            assert all(call() for call in calls)
+
+
+def is_right_or_waits(call):
+    try:
+        return call()
+    except marram.Error as error:
+        if not is_passing(error):
+            raise
+        return True
+
+
+def test_a_new_handle_is_refused_while_a_dump_is_being_restored():
+    with postgres(*SETTINGS) as server:
+        connect(url := server.url("app")).close()
+        dump = re.sub(rb"(?m)^.(un)?restrict .*", b"", server.dump())
+        for stop in b"COPY app.marram_epochs", b"COPY app.marram_keys", b"ALTER TABLE ONLY":
+            server.restore(b"DROP SCHEMA app CASCADE;" + dump[: dump.index(stop)])
             with pytest.raises(marram.ServerError, match="restore"):
                 connect(url)
-        server.restore(dump[cuts[-1] :])
-        with connect(url) as new:
-            assert dict(db.scan()) == dict(new.scan()) == {b"k": b"v"}
 
 
 def test_commands_create_a_store_only_where_they_would_in_a_directory(run, url, tmp_path):

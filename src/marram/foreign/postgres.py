@@ -47,7 +47,7 @@ from marram.foreign.driver import (
     Row,
 )
 from marram.foreign.postgres_connection import DECODED_ROWS, Make, rows_of
-from marram.foreign.postgres_errors import NoIdentity
+from marram.foreign.postgres_errors import NoIdentity, missing
 from marram.foreign.postgres_feed import Listener, PostgresFeed, check_kept
 from marram.foreign.postgres_group import GroupCommit
 from marram.foreign.postgres_jobs import PostgresJobs
@@ -359,6 +359,8 @@ class PostgresDriver(Driver):
         most = bigint(_UPKEEP_ROWS)
         deadline, sequence = map(bigint, self._searched)
         (result,) = await self._pool.run((sql.DUE, (deadline, sequence)))
+        if not result.ntuples:
+            raise missing("marram_head has no row")
         ((has_expired, has_old, next_deadline_ms, next_sequence),) = rows_of(result)
         self._searched = next_deadline_ms, next_sequence
         try:
@@ -414,7 +416,9 @@ def _with_head(result: PGresult | list[Any], at: At) -> tuple[_Head, list[Any]]:
 def _head(text: bytes | None) -> _Head:
     """Parse a query's head. Raises ServerError if the history lacks commits that the keys have."""
     numbers = [*map(int, (text or b"").split()[:6])]
-    if len(numbers) < 6 or numbers[4] > numbers[1]:
+    if len(numbers) < 6:
+        raise missing("one of the store's tables has no rows")
+    if numbers[4] > numbers[1]:
         raise ServerError(
             "the store's history is incomplete, as after a restore over a store that existed; "
             "stop its programs, drop the schema, and restore the dump again"

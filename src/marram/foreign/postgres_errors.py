@@ -1,5 +1,9 @@
 """Classifies PostgreSQL's errors: which leave the outcome unknown, and which are transient.
 
+Rule restore-is-an-outage: for a handle that has used its store, each error that a restore can cause
+is transient, including those for a missing database or grant. Workers therefore wait. If they
+ended, their restart would create an empty store, into which the dump cannot be loaded.
+
 Not here: the errors of a login (postgres_hosts.py), and retries (postgres_pool.py).
 Threading: constants and pure functions.
 """
@@ -26,6 +30,9 @@ from marram.foreign import postgres_sql as sql
 TOO_MANY: Final = "53300"
 """The SQLSTATE of a login for which the server or the role has no connection left."""
 READ_ONLY: Final = "25006"
+DENIED: Final = "42501"
+# A table, the schema or the primary key is missing, or sql.WATERMARK has found its table empty.
+_MISSING: Final = ("42P01", "3F000", "42P10", "42704")
 RETRIED: Final = ("40001", "40P01")  # serialization failure, deadlock
 _TIMED_OUT: Final = ("55P03", "57014")  # lock_timeout; statement_timeout, or a cancellation
 # This class of SQLSTATEs means that the server lacks a resource, such as memory or descriptors.
@@ -66,12 +73,10 @@ class Refused(Exception):
             return StoreFull(f"{self}; free some space on the server")
         if self.state == READ_ONLY:
             return ReadOnlyForNow(f"{self}; connect to the primary")
-        if self.state == "42P01":
-            # Workers wait. If they ended, their restart would create an empty store.
-            return Busy(
-                f"{self}; the store was dropped, or a dump is being restored. Wait for the "
-                "restore; if it has failed, drop the schema and restore again"
-            )
+        if self.state in _MISSING:
+            return missing(str(self))
+        if self.state == DENIED:
+            return ServerError(f"{self}; the role lacks a grant")
         if self.state == "23505":
             return KeyExists(str(self))
         # A missing replica identity has the same SQLSTATE. So look for the setting's name, which is
@@ -88,6 +93,14 @@ class Refused(Exception):
         if self.state.startswith((*RETRIED, _NO_RESOURCES)):
             return Busy(str(self))
         return InvalidArgument(str(self)) if self.state[:2] == "54" else ServerError(str(self))
+
+
+def missing(text: str) -> Busy:
+    """Return the error for a store of which a part is missing (rule restore-is-an-outage)."""
+    return Busy(
+        f"{text}; the store was dropped or emptied, or a dump is being restored. Wait for the "
+        "restore; if it has failed, drop the schema and restore again"
+    )
 
 
 def refusal(result: PGresult) -> Refused:

@@ -30,6 +30,7 @@ from psycopg.conninfo import conninfo_attempts, make_conninfo
 from psycopg.errors import ConnectionTimeout
 
 from marram.api.recipes.coroutines import countdown
+from marram.api.recipes.passing import Busy
 from marram.errors import ConnectionLost, Error, InvalidArgument, NotAStore, ServerError
 from marram.foreign.postgres_connection import Address, Connection, Lineage, Session
 from marram.foreign.postgres_errors import TOO_MANY, Refused, first_line
@@ -55,7 +56,8 @@ _OWN_ORDERS: Final = {(_WANTED, "prefer-standby"), ("load_balance_hosts", "rando
 # The timeout of a login that only asks. libpq waits at least this long for a connection.
 _ASKING_S: Final = 2
 
-_REFUSED_LOGIN: Final = ("password", "authentication", "does not exist", "pg_hba", "permission")
+_DURING_RESTORE: Final = ("does not exist", "permission")
+_REFUSED_LOGIN: Final = ("password", "authentication", "pg_hba", *_DURING_RESTORE)
 _NO_ROOM: Final = (
     "too many connections",
     "too many clients",
@@ -117,6 +119,9 @@ class Hosts:
             except (ConnectionLost, psycopg.Error, UnicodeError) as error:
                 errors[address] = error
                 self.try_last(address)
+            except ServerError as error:
+                # The tables may be empty, or lack their grants (rule restore-is-an-outage).
+                raise Busy(str(error)) if self._accepted else error from None
             else:
                 self._accepted = address
                 return opened
@@ -207,7 +212,8 @@ class Hosts:
         if any(part in str(error) for error in errors for part in _NO_ROOM):
             return Refused(TOO_MANY, text)
         if _is_refusal(errors[-1]) and (at_accepted is None or _is_refusal(at_accepted)):
-            return ServerError(text)
+            may_pass = self._accepted and any(part in str(errors[-1]) for part in _DURING_RESTORE)
+            return (Busy if may_pass else ServerError)(text)
         if not isinstance(errors[-1], ConnectionLost | psycopg.OperationalError):
             return InvalidArgument(text)
         is_silent = all(isinstance(error, ConnectionLost | ConnectionTimeout) for error in errors)

@@ -27,9 +27,10 @@ from psycopg.pq.abc import PGresult
 
 from marram.api.client.run_sync import Timeouts, pause, until
 from marram.api.recipes.coroutines import backoff, countdown
+from marram.api.recipes.passing import Busy
 from marram.errors import Closed, ConnectionLost, OutcomeUnknown
 from marram.foreign.postgres_connection import Connection, Make, rows_of
-from marram.foreign.postgres_errors import READ_ONLY, TOO_MANY, PositionLost, Refused
+from marram.foreign.postgres_errors import DENIED, READ_ONLY, TOO_MANY, PositionLost, Refused
 from marram.foreign.postgres_hosts import Hosts, LoginFailed
 from marram.foreign.postgres_sql import HAS, Statement, check
 from marram.foreign.postgres_url import PostgresTarget
@@ -60,6 +61,7 @@ class Pool:
         """This and is_distributed are copied from the most recently opened Connection."""
         self.timeout_s = timeout_s
         self._is_away = False  # whether the last call has lost its connection, or got none
+        self._granted: set[bool] = set()  # has False once a read has succeeded, True for a commit
         self._start_empty()
         reset_in_child(self, Pool._start_empty)
 
@@ -146,6 +148,9 @@ class Pool:
             try:
                 return await self._run_once(work, writes)
             except Refused as refused:
+                # A restore adds the grants last (rule restore-is-an-outage).
+                if refused.state == DENIED and writes in self._granted:
+                    raise Busy(f"{refused.error()}, or a dump is being restored") from None
                 if not refused.is_transient:
                     raise refused.error() from None
                 retries = retries or (Timeouts(self.timeout_s), backoff(0.002, 0.2))
@@ -178,6 +183,7 @@ class Pool:
                     if not writes and used.has_become_read_only():
                         raise ConnectionLost("PostgreSQL has become read-only")
                     connection, self._is_away = used, False
+                    self._granted.add(writes)
                     return results
                 except Refused as refused:
                     # After a failover the old primary may be a standby; look for the new one.

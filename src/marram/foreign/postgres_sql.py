@@ -198,8 +198,13 @@ _IN_RANGE: Final = "key >= $1::bytea AND key < $2::bytea"
 _RECENT_KEY: Final = "(key || ''::bytea)"
 _RECENT_IN_RANGE: Final = f"{_RECENT_KEY} >= $1::bytea AND {_RECENT_KEY} < $2::bytea"
 
-WATERMARK: Final = "(SELECT coalesce(max(sequence), 0) FROM marram_marks)"
-"""The sequence up to which all commits are known to be durable."""
+WATERMARK: Final = """(SELECT coalesce(max(sequence),
+    current_setting('marram.the_marks_are_empty')::bigint) FROM marram_marks)"""
+"""The sequence up to which all commits are known to be durable.
+
+The table is empty only after TRUNCATE, or during a restore, which fills it last. The unknown
+setting then raises an error, so that no call takes the store for empty.
+"""
 EPOCHS: Final = "FROM marram_epochs"
 _LEVEL: Final = "current_setting('synchronous_commit')"
 _WAIT_FULLY: Final = f"""set_config('synchronous_commit',
@@ -461,8 +466,11 @@ LOCK: Final = f"SELECT pg_advisory_xact_lock({_ADVISORY}, 1)"
 LOCK_UNSYNCED: Final = f"{LOCK}, set_config('synchronous_commit', 'off', true)"
 START: Final = f"""{TIME_LIMIT}, set_config('marram.reply_bytes', '0', true),
     set_config('marram.now_ms', {_CLOCK.replace("statement_", "clock_")}::text, true)
-    WHERE {_RESTORED}"""
-"""Runs right after the lock is taken. It makes the settings that CLAIM and under_lock() read."""
+    WHERE {_RESTORED} AND coalesce({WATERMARK}, 0) >= 0"""
+"""Runs right after the lock is taken. It makes the settings that CLAIM and under_lock() read.
+
+Its condition is true, or fails the commit because a dump is being restored.
+"""
 _ANNOUNCED_ROWS: Final = 16
 NOTIFY: Final = f"""SELECT pg_notify(encode($1::bytea, 'escape'),
         CASE WHEN count(*) < {_ANNOUNCED_ROWS} THEN string_agg(
