@@ -41,6 +41,21 @@ def test_no_handle_uses_an_old_primary_that_has_started_again():
             assert busy[b"k"] == idle[b"k"] == b"new"
 
 
+def test_an_old_primary_is_refused_however_the_url_names_or_chooses_servers(tmp_path, monkeypatch):
+    with replicated(is_synchronous=False) as (_, new, url):
+        hosts, ports, _ = url.partition("?")[2].split("&")
+        (tmp_path / "services").write_text(f"[shop]\n{hosts}\n{ports}\n")
+        monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+        urls = [f"{url}&target_session_attrs={wanted}" for wanted in ("any", "prefer-standby")]
+        urls.append("postgresql://marram@/postgres?schema=app&service=shop")
+        for each in urls:
+            connect(each).close()
+        new.promote()
+        for each in urls:
+            with pytest.raises(marram.ConnectionLost, match="stop the old primary"):
+                connect(each)
+
+
 def test_a_wiped_server_gets_no_store_and_a_read_only_server_keeps_no_reader():
     with postgres(*SETTINGS) as one, postgres(*SETTINGS) as two, one.session() as sql:
         both = one.url_with(two, "app")
@@ -155,8 +170,12 @@ def test_commands_create_a_store_only_where_they_would_in_a_directory(run, url, 
     run("queue", "put", "q", "1", "--connect", url)
 
 
-def test_a_search_path_is_not_taken_for_the_schema(url, schema):
-    path = "&options=-csearch_path%3Dtenant"
+@pytest.mark.parametrize("place", ["URL", "PGOPTIONS", "service"])
+def test_a_search_path_is_not_taken_for_the_schema(url, schema, place, tmp_path, monkeypatch):
+    (tmp_path / "services").write_text("[shop]\noptions=-c SEARCH_PATH=tenant\n")
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    monkeypatch.setenv("PGOPTIONS", "-c search_path=tenant" if place == "PGOPTIONS" else "")
+    path = {"URL": "&options=-csearch_path%3Dtenant", "service": "&service=shop"}.get(place, "")
     with pytest.raises(marram.InvalidArgument, match="schema=marram"):
         marram.connect(url.removesuffix(f"&schema={schema}") + path)
     marram.connect(url + path).close()

@@ -17,6 +17,7 @@ Threading: any thread. A race can make the order worse, or ask the other servers
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -51,6 +52,7 @@ _DEFAULTS: Final = {
     "keepalives_count": "3",
 }
 """libpq's options, unless the URL gives them."""
+_WHERE: Final = ("host", "hostaddr", "port")
 _OWN_ORDERS: Final = {(_WANTED, "prefer-standby"), ("load_balance_hosts", "random")}
 
 # The timeout of a login that only asks. libpq waits at least this long for a connection.
@@ -77,7 +79,7 @@ class Hosts:
     """Logs in at the first usable address of a URL."""
 
     def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
-        """Raises InvalidArgument if the URL has an option that libpq does not know."""
+        """Raises InvalidArgument for an option that libpq does not know, and for a search_path."""
         known = {option.keyword.decode(): option.val for option in pq.Conninfo.get_defaults()}
         if any(name not in known for name, _ in target.options):
             # Don't name the option: it may be the rest of a password that contains "&".
@@ -85,10 +87,14 @@ class Hosts:
                 "the URL has an unknown option; it takes schema, listen, upgrade, "
                 "password_file, and those of libpq"
             )
-        # Turn libpq's check of the server's role off, because Connection checks the role. The
-        # exception is a service file: only libpq knows its hosts, so libpq must choose among them.
-        given = known | target.parameters()
-        self._any_role = {} if given["service"] and not any(target.hosts) else {_WANTED: "any"}
+        given = target.parameters()
+        if not target.names_schema and "search_path" in _merged(given).get("options", "").lower():
+            raise InvalidArgument(
+                "marram does not use the search_path of the URL, PGOPTIONS or a service file, so "
+                "programs that differ in it would share one store. Add schema=NAME to the URL, or "
+                "schema=marram for the store that it has so far"
+            )
+        self._has_service = bool((known | given)["service"])
         self._target = target
         self._timeout_s = timeout_s
         self._failed_ns: dict[Address, int] = {}
@@ -103,7 +109,12 @@ class Hosts:
         parameters = _DEFAULTS | self._target.parameters() | options
         unfit = _UNFIT.get(parameters[_WANTED], ())
         try:
-            attempts = conninfo_attempts(parameters | self._any_role if unfit else parameters)
+            if self._has_service:
+                parameters |= {
+                    name: it for name, it in _merged(parameters).items() if name in _WHERE
+                }
+            # Turn libpq's check of the server's role off, because Connection checks the role.
+            attempts = conninfo_attempts(parameters | {_WANTED: "any"} if unfit else parameters)
         except (psycopg.Error, UnicodeError) as error:
             raise self._failure([error]) from None
         errors: dict[Address, Exception] = {}
@@ -163,7 +174,7 @@ class Hosts:
                         "with an empty store, connect again with only this server in the URL"
                     ) from None
         try:
-            if unfit and others and (lineage := opened.lineage()) and lineage != self._lineage:
+            if others and (lineage := opened.lineage()) and lineage != self._lineage:
                 self._check_only_primary(opened, lineage, others)
                 self._lineage = lineage
         except BaseException:
@@ -226,6 +237,21 @@ def _connect(
     fill_standard()
     session = Session.connect(make_conninfo("", **attempt))
     return Connection(session, _address(attempt), unfit, target, timeout_s)
+
+
+def _merged(parameters: dict[str, str]) -> dict[str, str]:
+    """Return these options of libpq with those of its service file and its PG* variables."""
+    # libpq merges them only when it connects. It rejects this sslmode before it opens a socket.
+    try:
+        text = make_conninfo("", **parameters | {"sslmode": "-"}).encode()
+    except (psycopg.Error, UnicodeError):
+        # The login reports the error, without the password.
+        return {}
+    stopped = pq.PGconn.connect_start(text)
+    try:
+        return {it.keyword.decode(): os.fsdecode(it.val) for it in stopped.info if it.val}
+    finally:
+        stopped.finish()
 
 
 def _is_refusal(error: Exception) -> bool:

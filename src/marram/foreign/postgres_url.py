@@ -36,6 +36,7 @@ class PostgresTarget(ForeignTarget):
 
     database: str = ""
     schema: str = "marram"
+    names_schema: bool = field(default=True, compare=False)
     creates: bool = True
     listens: bool = True
     upgrades: bool = False
@@ -102,11 +103,7 @@ def parse_postgres_url(url: str) -> PostgresTarget:
             "[?schema=NAME&option=value...]; write @ / & in a password as %40 %2F %26"
         )
     options = {name: unquote(value) for name, _, value in pairs}
-    if "search_path" in options.get("options", "") and "schema" not in options:
-        raise InvalidArgument(
-            "marram does not use the URL's search_path, so URLs that differ in it would share one "
-            "store. Add schema=NAME to the URL, or schema=marram for the store that it has so far"
-        )
+    names_schema = "schema" in options
     schema, create = options.pop("schema", "marram"), options.pop("create", "on")
     listen, upgrade = options.pop("listen", "on"), options.pop("upgrade", "off")
     if not _SCHEMA.fullmatch(schema):
@@ -128,6 +125,7 @@ def parse_postgres_url(url: str) -> PostgresTarget:
         password_file=checked_password_file(options.pop("password_file", ""), password),
         database=unquote(match["database"] or ""),
         schema=schema,
+        names_schema=names_schema,
         creates=create == "on",
         listens=listen == "on",
         upgrades=upgrade == "on",
