@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import re
 from concurrent.futures import ThreadPoolExecutor
 
@@ -14,6 +15,7 @@ from tests.foreign.postgres_server import postgres
 from tests.foreign.test_postgres import db, run, schema, sql, url  # noqa: F401
 from tests.foreign.test_postgres_failover import SETTINGS, connect, replicated
 from tests.polling import until
+from tests.server.serving import DEADLINE_S
 
 # ruff: noqa: F811 - the fixtures are imported
 pytestmark = pytest.mark.slow
@@ -188,3 +190,19 @@ def test_a_block_guards_its_store_whatever_the_options_of_another_url(db, url):
         other.queue("q").put(1, on=t)
     with connect(f"{url}_2") as apart, db.transaction():
         apart[b"k"] = b"v"
+
+
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
+def test_a_forked_child_cannot_commit_its_parents_transaction(db):
+    def in_child():
+        with pytest.raises(marram.Forked):
+            t.commit()
+        db.run(lambda own: own.put(b"child", b""))
+
+    with db.transaction() as t:
+        t.put(b"parent", b"")
+        child = multiprocessing.get_context("fork").Process(target=in_child)
+        child.start()
+        child.join(DEADLINE_S)
+        t.rollback()
+    assert (child.exitcode, list(db)) == (0, [b"child"])

@@ -16,10 +16,11 @@ from marram.api.handles.aio_readers import AsyncOverlaid, AsyncReader
 from marram.api.handles.pending import Overlay
 from marram.api.handles.scans import AsyncChunks, Fetched, Pair, Scan
 from marram.api.handles.writes import ReadsAndWrites
-from marram.errors import Conflict, LogGone
+from marram.errors import Conflict, Forked, LogGone
 from marram.foreign.driver import Row
 from marram.foreign.keys import Keys, Pages, ReadAt, value_of
 from marram.foundation.coding.position import Position
+from marram.foundation.env.forks import fork_count
 
 
 class ForeignReader(AsyncReader):
@@ -62,10 +63,11 @@ class ForeignReader(AsyncReader):
 class ForeignTransactionReader(ForeignReader):
     """A reader that records the revision of each key that it returns, for commit() to check."""
 
-    __slots__ = ("_shown",)
+    __slots__ = ("_forks", "_shown")
 
     def __init__(self, keys: Keys, position: Position, fetched: Mapping[bytes, Row | None]) -> None:
         super().__init__(keys, position, fetched)
+        self._forks = fork_count()
         # For each key that was read, this has the sequence of its last change, or 0 if it was
         # missing.
         self._shown: dict[bytes, int] = {}
@@ -87,6 +89,8 @@ class ForeignTransactionReader(ForeignReader):
     async def commit(self, done: ReadsAndWrites) -> None:
         if not done.writes:
             return
+        if self._forks != fork_count():
+            raise Forked("this transaction belongs to the parent process; begin a new one")
         # A put that keeps its key's ttl counts as a read, so get these keys' revisions too.
         if kept := [key for key in done.keys if key not in self._shown]:
             try:
