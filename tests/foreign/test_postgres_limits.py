@@ -409,6 +409,18 @@ def test_a_role_whose_transactions_are_read_only_can_read(role, db, sql, schema)
             reader.put(b"k", b"")
 
 
+def test_row_security_hides_no_keys_and_works_with_a_policy(role, db, sql):
+    db.put(b"k", b"v")
+    with marram.connect(role) as before:
+        sql.execute("ALTER TABLE marram_keys ENABLE ROW LEVEL SECURITY")
+        with marram.connect(role) as after:
+            for handle in before, after:
+                with pytest.raises(marram.ServerError, match="a policy"):
+                    handle.get(b"k")
+        sql.execute("CREATE POLICY every_row ON marram_keys USING (true)")
+        assert (before.increment(b"n"), before[b"k"], db[b"k"]) == (1, b"v", b"v")
+
+
 def test_a_role_without_usage_gets_a_clear_error(role, sql, schema):
     sql.execute(f"REVOKE USAGE ON SCHEMA {schema} FROM {schema}")
     with pytest.raises(marram.ServerError, match="permission denied for schema"):

@@ -415,8 +415,8 @@ class Connection:
 
     async def _set_up(self, unfit: Sequence[str], timeout_s: float | None) -> None:
         schema = self._target.schema
-        asked = [(sql.SERVER, ()), (sql.SESSION, [schema.encode(), b"marram_head"])]
-        (server,), ((pid, has_head, may_flush),) = map(rows_of, await self.run(asked))
+        asked = [(sql.SERVER, ()), (sql.SESSION, [schema.encode(), b"marram_head", b"marram_keys"])]
+        (server,), ((pid, has_head, may_flush, has_policy),) = map(rows_of, await self.run(asked))
         self.version, self.state = server
         if self.state in unfit:
             raise ConnectionLost(f"the server is in {self.state} mode")
@@ -428,6 +428,8 @@ class Connection:
         settings = {"search_path": f'"{schema}"', "lock_timeout": str(timeout_ms)}
         settings |= _COCKROACH_SETTINGS if is_cockroach else _SETTINGS
         settings |= _SESSION_SETTINGS if has_session and not is_cockroach else {}
+        # Row security without a policy hides every key. With this setting it raises an error.
+        settings |= {} if has_policy else {"row_security": "off"}
         self._begin.append(script.setting(settings, is_local=not has_session))
         for left in reversed(range(_CREATE_TRIES)):
             try:

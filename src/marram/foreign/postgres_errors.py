@@ -76,7 +76,7 @@ class Refused(Exception):
         if self.state in _MISSING:
             return missing(str(self))
         if self.state == DENIED:
-            return ServerError(f"{self}; the role lacks a grant")
+            return ServerError(f"{self}; the role needs a grant, or a policy if row security is on")
         if self.state == "23505":
             return KeyExists(str(self))
         # A missing replica identity has the same SQLSTATE. So look for the setting's name, which is

@@ -150,7 +150,7 @@ class Pool:
             except Refused as refused:
                 # A restore adds the grants last (rule restore-is-an-outage).
                 if refused.state == DENIED and writes in self._granted:
-                    raise Busy(f"{refused.error()}, or a dump is being restored") from None
+                    raise Busy(f"{refused.error()}. If a restore is running, wait") from None
                 if not refused.is_transient:
                     raise refused.error() from None
                 retries = retries or (Timeouts(self.timeout_s), backoff(0.002, 0.2))
@@ -189,7 +189,8 @@ class Pool:
                     # After a failover the old primary may be a standby; look for the new one.
                     if refused.state == READ_ONLY:
                         self._close_idle()
-                    else:
+                    # Only a new connection notices a new policy for row security.
+                    elif refused.state != DENIED:
                         connection = used
                     raise
                 except ConnectionLost as error:

@@ -166,8 +166,9 @@ HAS_SCHEMA: Final = "SELECT 1 FROM pg_namespace WHERE nspname = $1::text"
 SESSION: Final = """SELECT pg_backend_pid(),
     EXISTS (SELECT 1 FROM pg_tables WHERE schemaname = $1::text AND tablename = $2::text),
     EXISTS (SELECT 1 FROM pg_proc
-        WHERE proname = 'pg_logical_emit_message' AND has_function_privilege(oid, 'EXECUTE'))"""
-"""The session's process, whether a table exists, and whether the role may run FLUSH."""
+        WHERE proname = 'pg_logical_emit_message' AND has_function_privilege(oid, 'EXECUTE')),
+    EXISTS (SELECT 1 FROM pg_policies WHERE schemaname = $1::text AND tablename = $3::text)"""
+"""The session's pid; whether the table $2 exists, the role may run FLUSH, and $3 has a policy."""
 TIME_LIMIT: Final = "SELECT set_config('statement_timeout', current_setting('lock_timeout'), true)"
 """Give the rest of the transaction the handle's timeout: for long work with a short reply."""
 TIMELINE: Final = f"SELECT {_TIMELINE}"
