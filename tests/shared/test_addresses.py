@@ -18,7 +18,7 @@ from marram.server.config import load
 
 URLS = ["marram://:secret@127.0.0.1:1/2", "postgresql://me:secret@127.0.0.1:1/db", "s3://bucket"]
 ADDRESSES = ["127.0.0.1:7379", ":secret@localhost:7379/2", "me:se/secret@localhost", "[::1]:7379"]
-ADDRESSES += ["a:7379,b", ":7379/1?tls=1"]
+ADDRESSES += ["a:7379,b", ":7379/1?tls=1", "host=localhost password=secret"]
 MANGLED: list[Any] = [
     *ADDRESSES,
     *(
@@ -90,6 +90,7 @@ def test_a_directory_may_still_have_a_colon_in_its_name() -> None:
         "made:7379",
         "sites/localhost:8080",
         "2026-12-31T12:30",
+        "host=web1/day=1",
         "pages/https:/a.example",
     ]
     for shared in (False, True):
