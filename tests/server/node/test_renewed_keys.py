@@ -15,6 +15,7 @@ from marram.storage.bucket import archive
 from marram.storage.bucket.restore import Purpose, restore
 from marram.storage.bucket.uploader import Uploader
 from marram.storage.engines.engine import log_time
+from marram.storage.store.history import History
 from marram.storage.store.opening import open_store
 from tests.server.node import harness
 from tests.server.node.replicas import Net, port_of, state
@@ -26,6 +27,12 @@ pytestmark = pytest.mark.slow
 
 LSM = {"engine": "lsm"}
 URL = "file:///bucket"
+
+
+@pytest.fixture(autouse=True)
+def without_deletions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Log no deletions for expired rows, like a primary of 0.10.0 or one without a kept log."""
+    monkeypatch.setattr(History, "is_kept", False)
 
 
 def write_list_that_expires(net: Net, primary: harness.World) -> None:
