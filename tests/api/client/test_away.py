@@ -52,8 +52,11 @@ def test_a_silent_or_dead_address_does_not_hide_the_primary(pair, silent, face, 
 
 
 @both_faces
-def test_a_new_handle_reads_at_a_replica_while_the_other_address_is_silent(pair, silent, face):
-    with connected(face, pair[1], silent) as db:
+@pytest.mark.parametrize("timeout", [2.4, DEADLINE_S])
+def test_a_new_handle_reads_at_a_replica_while_the_other_address_is_silent(
+    pair, silent, face, timeout
+):
+    with connected(face, pair[1], silent, timeout=timeout) as db:
         assert db.get(b"k") == b"v"
 
 

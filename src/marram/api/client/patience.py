@@ -14,8 +14,8 @@ parked for at most PARK_MS, so the thread starts that much later, and never for 
 
 The thread also starts if a call has failed over from one standalone server to another, and the
 handshake there gets no answer. In that case only a primary's answer ends the wait; a handle that
-has no server yet takes a replica after _ASK_LATER_S. So a silent address neither hides the primary
-from a write, nor sends a read to a replica early.
+has no server yet takes a replica after _ASK_LATER_S, or after half of a short timeout. So a silent
+address neither hides the primary from a write, nor sends a read to a replica early.
 
 Not here: whether the call is then sent again (router.py).
 Threading: as its connection. The thread that asks changes only single references of the Route.
@@ -113,9 +113,8 @@ class Patience:
             raise TimeoutError(errno.ETIMEDOUT, "no answer in time")
         if route is None or not self._is_time_to_ask(route, silent_s):
             return min(left_s, CHECK_S)
-        needs_primary = bool(route.standalone_at) or (
-            route.topology is None and silent_s < _ASK_LATER_S
-        )
+        later_s = min(_ASK_LATER_S, (timeout_s or inf) / 2)
+        needs_primary = bool(route.standalone_at) or (route.topology is None and silent_s < later_s)
         ask = partial(self._ask, route, needs_primary=needs_primary)
         # Ask often at first, while an election is likely to end. The pause grows with the silence,
         # so a call that is merely slow causes few requests.
