@@ -2,6 +2,7 @@
 
 import dataclasses
 import pickle
+import time
 from datetime import date
 from uuid import UUID, uuid4
 
@@ -23,6 +24,12 @@ class User:
 class Dated:
     name: str
     day: date = dataclasses.field(default_factory=date.today)
+
+
+@dataclasses.dataclass
+class Stamped:
+    name: str
+    second: int = dataclasses.field(default_factory=lambda: int(time.time()))
 
 
 class Model(pydantic.BaseModel):
@@ -49,7 +56,7 @@ def db(tmp_path):
         yield db
 
 
-@pytest.mark.parametrize("kind", [User, Dated, Model, Struct])
+@pytest.mark.parametrize("kind", [User, Dated, Stamped, Model, Struct])
 def test_a_default_that_varies_is_refused_until_an_edit_has_stored_it(db, kind):
     users = db.dict("users", kind)
     for read in (lambda: users["ada"], lambda: [*users.values()], lambda: users.get_many(["ada"])):

@@ -12,6 +12,8 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterable, Iterator
 from importlib import import_module
+from inspect import getmodule
+from types import BuiltinFunctionType, ModuleType
 from typing import Any, Final
 
 from marram.api.codecs.declared import CLOCKS, classes_named, with_newest
@@ -90,4 +92,7 @@ def _factories(kind: Any) -> Iterator[tuple[str, object, bool]]:
 def _is_clock(factory: object) -> bool:
     # Two calls of a clock may agree, although a later one differs.
     names = getattr(getattr(factory, "__code__", None), "co_names", ())
-    return not CLOCKS.isdisjoint((getattr(factory, "__name__", ""), *names))
+    used = map(getattr(factory, "__globals__", {}).get, names)
+    modules = (getmodule(each) for each in used if type(each) in (ModuleType, BuiltinFunctionType))
+    uses_time = any(module and module.__name__ == "time" for module in modules)
+    return uses_time or not CLOCKS.isdisjoint((getattr(factory, "__name__", ""), *names))
