@@ -243,5 +243,5 @@ def test_a_removed_shard_lets_no_stored_user_in(net: Net) -> None:
     client = net.worlds["b"].client()
     assert client("AUTH", "eve", "pw") is PENDING
     net.advance(500)
-    assert client.result().code == "CLUSTERDOWN"
+    assert client.result().code == "CLUSTERDOWN" and "shard was removed" in client.result().text
     assert net.worlds["b"].client()("AUTH", "default", "any") == OK

@@ -31,12 +31,12 @@ from marram.server.node.session import Session
 
 WRONG: Final = "WRONGPASS invalid username-password pair or user is disabled."
 CATCHING_UP: Final = (
-    "CLUSTERDOWN this node does not know this login, but has yet to catch up with a leader: ask "
-    "another node"
+    "CLUSTERDOWN this node cannot check this login, because it is catching up or its shard was "
+    "removed: ask another node or shard"
 )
-"""The login error of a node that may not have the newest users yet.
+"""The login error of a node that may not have the newest users; see Users.may_be_outdated().
 
-After WRONGPASS a client would give up, although the leader may accept its login.
+After WRONGPASS a client would give up, although another node may accept its login.
 """
 TOO_MANY: Final = (
     "TRYAGAIN this login was not checked, because too many from this address have failed: try "
