@@ -785,6 +785,59 @@ def test_the_locale_of_flask_babel_counts(run):
         assert program.answer() == babel.locale
 
 
+BABEL = """
+context = argparse.Namespace(babel_locale=None)
+def _get_current_context(): return context
+def get_locale():
+    context.babel_locale = context.babel_locale or selector()
+    return context.babel_locale
+def languages(): return ["de", "en"]
+"""
+
+
+def test_a_call_does_not_fix_the_locale_before_the_user_is_known(run):
+    babel = run(BABEL, "flask_babel", "/venv/site-packages/flask_babel.py")
+    program = run(returning("languages()"), languages=babel.languages)
+    babel.selector = lambda: "en"
+    program.answer()
+    babel.selector = lambda: "de"
+    assert babel.get_locale() == "de"
+    # A locale that the program has asked for stays.
+    babel.selector = lambda: "en"
+    program.answer()
+    assert babel.get_locale() == "de"
+
+
+def test_the_selector_of_the_locale_may_call_a_memoized_function(run):
+    babel = run(BABEL, "flask_babel", "/venv/site-packages/flask_babel.py")
+    program, calls = run(returning("languages()"), languages=babel.languages), []
+    babel.selector = lambda: calls.append(1) or program.answer()[0]
+    assert (babel.get_locale(), len(calls)) == ("de", 2)
+
+
+def test_a_lazy_text_of_flask_babel_counts_without_being_translated(run):
+    source = """
+        class LazyString:
+            def __init__(self, *args): self._args, self._kwargs = args, {}
+            def __eq__(self, other): return repr(self) == other
+            def __repr__(self): translated.append(self); return "Ja"
+        """
+    file = "/venv/site-packages/flask_babel/speaklater.py"
+    lazy = run(source, "flask_babel.speaklater", file, translated=[])
+    for text in "ab":
+        program = run(returning("[*TEXTS][0]._args[0]"), TEXTS=[lazy.LazyString(text)])
+        assert program.answer() == text
+    assert not lazy.translated
+
+
+def test_django_may_have_no_zone(run):
+    """Django raises if it is asked for the zone with TIME_ZONE = None."""
+    run("settings = argparse.Namespace(configured=True)", "django.conf")
+    run("def get_current_timezone_name(): raise TypeError", "django.utils.timezone")
+    django = run("def show(): return 1", "django", "/venv/site-packages/django/__init__.py")
+    assert run(returning("show()"), show=django.show).answer() == 1
+
+
 @pytest.mark.parametrize(
     ("path", "source"),
     [

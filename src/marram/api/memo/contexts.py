@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Set
+from contextvars import ContextVar
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
@@ -39,6 +40,9 @@ _OTHERS: Final = {
 }
 # These packages call methods of any name, such as validators.
 _WITH_HOOKS: Final = ("marshmallow", "pydantic", "rest_framework")
+_KEPT_BY_BABEL: Final = ("babel_locale", "babel_tzinfo")
+
+_is_selecting: Final = ContextVar("marram_is_selecting", default=False)
 
 
 class Read(NamedTuple):
@@ -126,18 +130,32 @@ def current_app() -> object:
 def _locale_of_django() -> object:
     if "django.conf" not in sys.modules or not sys.modules["django.conf"].settings.configured:
         return None
-    # Only a module that has been imported can have activated a language or a zone.
-    languages, zones = map(sys.modules.get, ("django.utils.translation", "django.utils.timezone"))
-    return languages and languages.get_language(), zones and zones.get_current_timezone_name()
+    language = _ask("django.utils.translation", "get_language")
+    return language, _ask("django.utils.timezone", "get_current_timezone_name")
 
 
 def _locale_of_babel() -> object:
-    found = []
-    # Outside a request, the program's selectors may raise anything.
+    # The program's selector may itself call a memoized function.
+    if _is_selecting.get():
+        return None
+    context = _ask("flask_babel", "_get_current_context")
+    unset = [each for each in _KEPT_BY_BABEL if context and getattr(context, each, None) is None]
+    try:
+        _is_selecting.set(True)
+        return str(_ask("flask_babel", "get_locale")), str(_ask("flask_babel", "get_timezone"))
+    finally:
+        _is_selecting.set(False)
+        # Flask-Babel keeps its first answers for the request, whose user may not be known yet.
+        for each in unset:
+            setattr(context, each, None)
+
+
+def _ask(module: str, function: str) -> object:
+    """Call a library's function; return None if it is not imported, or has no answer."""
+    # Django raises with TIME_ZONE = None, and a selector may raise anything outside a request.
     with ignoring(Exception):
-        found.append(str(sys.modules["flask_babel"].get_locale()))
-        found.append(str(sys.modules["flask_babel"].get_timezone()))
-    return found
+        return getattr(sys.modules[module], function)()
+    return None
 
 
 LOCALES: Final = {"django": _locale_of_django, "flask_babel": _locale_of_babel}

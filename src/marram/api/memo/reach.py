@@ -108,6 +108,7 @@ _PARTS: Final = {
     "configparser.RawConfigParser": ("_defaults", "_sections"),
     "configparser.SectionProxy": ("name", "parser"),
     "django.utils.functional.lazy.<locals>.__proxy__": ("_args",),
+    "flask_babel.speaklater.LazyString": ("_args", "_kwargs"),
     "functools.partial": ("func", "args", "keywords"),
     "functools.partialmethod": ("func", "args", "keywords"),
     "sqlalchemy.sql.elements.TextClause": ("text", "_bindparams"),
