@@ -59,6 +59,23 @@ def test_a_workers_end_keeps_a_handler_that_was_installed_after_its_start(tmp_pa
     assert signal.getsignal(signal.SIGTERM) is print
 
 
+def test_a_workers_handler_that_is_put_back_after_its_end_swallows_no_signal(tmp_path, received):
+    replaced = []
+
+    def start_server(job):
+        replaced.append(signal.signal(signal.SIGTERM, print))
+
+    with marram.open(tmp_path, durability="none") as db:
+        jobs = db.queue("x")
+        jobs.put(1)
+        marram.Worker({jobs: start_server}, same_thread=True).run(until_empty=True)
+    # A server's handler that calls the one it has replaced stays installed.
+    replaced[0](signal.SIGTERM, None)
+    assert (signal.signal(signal.SIGTERM, replaced[0]), received) == (print, [])
+    signal.raise_signal(signal.SIGTERM)
+    assert received == [signal.SIGTERM]
+
+
 def test_a_signal_stops_a_worker_on_another_thread_too(tmp_path, received):
     with marram.open(tmp_path, durability="none") as db:
         first, second = db.queue("a"), db.queue("b")
