@@ -134,8 +134,10 @@ def test_a_model_inside_a_dataclass_knows_that_too(jobs):
     assert result.get().patches[0].model_fields_set == {"name"}
 
 
-def test_a_bare_dict_may_have_any_plain_keys(jobs):
-    task, counts = jobs.task(annotated(dict)), {7: 1, (1, date.min): 2}
+@pytest.mark.parametrize("kind", [dict, dict | None, dict[str, dict]])
+def test_a_bare_dict_may_have_any_plain_keys(jobs, kind):
+    task, counts = jobs.task(annotated(kind)), {7: 1, (1, date.min): 2}
+    counts = {"a": counts} if kind == dict[str, dict] else counts
     result = task.enqueue(counts)
     work(jobs)
     assert result.get() == counts

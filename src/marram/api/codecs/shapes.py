@@ -97,16 +97,18 @@ class _Known(dict[Any, Shape]):
     """The Shapes begun so far, which a recursive type refers to."""
 
     is_read_back = False
+    takes_any_keys = False
 
 
-def shape_of(kind: Any, *, is_read_back: bool = False) -> Shape:
+def shape_of(kind: Any, *, is_read_back: bool = False, takes_any_keys: bool = False) -> Shape:
     """Return the Shape of a type. Raises InvalidType if the type is not supported.
 
     is_read_back: the caller compares the whole value after decoding it. Then write() accepts the
     attributes and the parts of any type that JSON loses, because a class's code may restore them.
+    takes_any_keys: write() passes a bare dict through, for a caller that only checks a value.
     """
     known = _Known()
-    known.is_read_back = is_read_back
+    known.is_read_back, known.takes_any_keys = is_read_back, takes_any_keys
     return _shape(kind, known)
 
 
@@ -137,6 +139,8 @@ def _container(kind: Any, known: _Known) -> Shape | None:
     origin = typing.get_origin(kind) or kind
     if origin not in (*_BARE, typing.Union, types.UnionType):
         return None
+    if known.takes_any_keys and _BARE.get(origin) == (str, Any) and not typing.get_args(kind):
+        return Shape(lambda value: instance(value, dict), lambda value: instance(value, dict))
     parts = typing.get_args(kind) or _BARE.get(origin, ())
     shapes = [_shape(part, known) for part in parts if part is not Ellipsis]
     if origin is Sequence:

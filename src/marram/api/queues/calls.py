@@ -238,11 +238,8 @@ class Function:
     def _fits_loosely(self, parameter: str, value: object) -> bool:
         """Return whether a value fits its annotation, whatever it has in the open parts."""
         kind = unaliased(self._kinds[parameter])
-        # The shape of a bare dict takes only str keys.
-        if kind is dict:
-            return isinstance(value, dict)
         with suppress(*REFUSALS):
-            shape_of(kind, is_read_back=True).write(value)
+            shape_of(kind, is_read_back=True, takes_any_keys=True).write(value)
             return True
         return False
 
