@@ -269,9 +269,9 @@ def test_no_write_but_the_last_leaves_a_dump_that_loads(monkeypatch):
 def test_a_redirected_dump_that_fills_the_disk_is_unfinished(tmp_path, monkeypatch, mode, wrap):
     class Full(io.FileIO):
         def write(self, data: Any) -> int:
-            if self.tell() >= space:
+            if (free := space - path.stat().st_size) <= 0:
                 raise OSError("no space left")
-            return super().write(data[: space - self.tell()])
+            return super().write(data[:free])
 
     lines = dump_lines([(0, b"k", b'{"a":{}}', 0, 0)] * 4)
     monkeypatch.setattr(transfer, "_PIPE_BYTES", 64)
@@ -281,6 +281,25 @@ def test_a_redirected_dump_that_fills_the_disk_is_unfinished(tmp_path, monkeypat
             monkeypatch.setattr("sys.stdout", SimpleNamespace(buffer=file))
             transfer._write_to_stdout([lines, lines])
         assert path.read_bytes().rstrip()[-1:] not in (b"}", b""), space
+        assert (lines * 2).startswith(path.read_bytes()), space
+
+
+@pytest.mark.parametrize("taken", [0, 3])
+def test_a_dump_that_fills_the_disk_keeps_what_others_have_appended(tmp_path, monkeypatch, taken):
+    class Full(io.FileIO):
+        def write(self, data: Any) -> int:
+            if self.tell() < len(b"old\n{") + taken:
+                return super().write(data[:taken] or data)
+            with path.open("ab") as other:
+                other.write(b"new\n")
+            raise OSError("no space left")
+
+    path, lines = tmp_path / "log", dump_lines([(0, b"k", b"v", 0, 0)])
+    path.write_bytes(b"old\n")
+    with pytest.raises(OSError, match="no space"), Full(path, "ab") as file:
+        monkeypatch.setattr("sys.stdout", SimpleNamespace(buffer=file))
+        transfer._write_to_stdout([lines])
+    assert path.read_bytes() == b"old\n" + lines[: 1 + taken] + b"new\n"
 
 
 @pytest.mark.parametrize("mode", ["wb", "ab"])

@@ -256,27 +256,27 @@ def _write_to_stdout(pieces: Iterable[bytes]) -> None:
     So the output of a dump that fails or is killed does not load, even if a pipe or a disk was
     full. A pipe stays empty after a kill before the first key, and `load` refuses that too.
     """
-    target = sys.stdout.buffer
+    sys.stdout.buffer.flush()
+    # A buffer would keep the rest of a failed write, and append it when the process exits.
+    target: BinaryIO = getattr(sys.stdout.buffer, "raw", sys.stdout.buffer)
 
     def write(data: bytes) -> None:
-        before = target.tell() if is_begun else None
+        rest = data
         try:
-            # With PYTHONUNBUFFERED, write() may take only a part of the data.
-            while data:
-                data = data[target.write(data) :]
-            target.flush()
+            while rest:
+                rest = rest[target.write(rest) :]
         except OSError:
-            # A full disk takes a part of a write, and that part may end with a whole line. The
-            # file's own truncate() would fail, because it first flushes the rest.
-            if before is not None:
-                os.ftruncate(target.fileno(), before)
+            # A full disk takes a part of a write, and that part may end with a whole line. Remove
+            # it, unless somebody else's data follows it.
+            taken = len(data) - len(rest)
+            if is_begun and taken and target.tell() == os.fstat(target.fileno()).st_size:
+                target.truncate(target.tell() - taken)
             raise
 
     # A file gets its first brace before the store opens, which can take long.
     is_begun = can_reread(target)
     if is_begun:
-        target.write(b"{")
-        target.flush()
+        write(b"{")
     held = b""  # the "}\n" of the last line
     try:
         for lines in pieces:
