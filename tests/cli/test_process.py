@@ -171,6 +171,25 @@ def test_a_full_output_is_reported_once(tmp_path, unbuffered):
         assert (done.returncode, done.stderr) == (1, b"Error: No space left on device\n")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("words", ["get k", "scan", "scan --json", "scan --json --keys"])
+def test_an_unbuffered_output_that_takes_only_a_part_is_an_error(tmp_path, words):
+    with marram.open(tmp_path / "d") as db:
+        db.put(b"k", b"v" * 100)
+    limit = 1 << 20
+    program = f"import resource as r; r.setrlimit(r.RLIMIT_FSIZE, ({limit}, {limit})); {RUN}"
+    with (tmp_path / "out").open("wb") as out:
+        out.seek(limit - 5)
+        done = subprocess.run(
+            [sys.executable, "-u", "-c", program, *words.split(), "--dir", str(tmp_path / "d")],
+            stdout=out,
+            stderr=subprocess.PIPE,
+            timeout=DEADLINE_S,
+            check=False,
+        )
+    assert (done.returncode, done.stderr) == (1, b"Error: File too large\n")
+
+
 def test_a_reader_that_stops_reading_is_no_error_message(tmp_path):
     with marram.open(tmp_path / "d") as db:
         db.put_many({b"%06d" % number: b"v" * 100 for number in range(20_000)})

@@ -22,6 +22,7 @@ from marram.cli.options import (
     location_options,
     print_json,
     write_bytes,
+    write_unflushed,
 )
 from marram.cli.shell.parse import quote
 from marram.errors import Error
@@ -159,13 +160,15 @@ def scan(
                 low, high = (key, high) if reverse else (low, key)
             if as_json and keys_only:
                 record = dump_line((0, key, b"", 0, 0))
-                sys.stdout.buffer.write(record.removesuffix(_EMPTY_VALUE) + b"}\n")
+                write_unflushed(record.removesuffix(_EMPTY_VALUE) + b"}\n")
             elif as_json:
-                sys.stdout.buffer.write(dump_line((0, key, value, 0, 0)))
+                write_unflushed(dump_line((0, key, value, 0, 0)))
             else:
                 # Don't use click.echo(), which flushes every line.
                 line = shown(key) if keys_only else f"{shown(key)}\t{shown(value)}"
-                sys.stdout.write(line + "\n")
+                sys.stdout.write(line)
+                # With PYTHONUNBUFFERED, only this second write fails if the first was cut short.
+                sys.stdout.write("\n")
         sys.stdout.flush()
         # The user's ACL may allow the scan but deny keys_of().
         with suppress(Error):

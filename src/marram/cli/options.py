@@ -372,5 +372,12 @@ def print_json(value: Any) -> None:
 def write_bytes(data: bytes) -> None:
     """Bytes on stdout, as they are."""
     sys.stdout.flush()
-    sys.stdout.buffer.write(data)
+    write_unflushed(data)
     sys.stdout.buffer.flush()
+
+
+def write_unflushed(data: bytes) -> None:
+    """Like write_bytes(), but the bytes may stay in the buffer."""
+    # With PYTHONUNBUFFERED, write() may take only a part of the data.
+    while data:
+        data = data[sys.stdout.buffer.write(data) :]
