@@ -6,6 +6,7 @@ import ast
 import asyncio
 import pickle
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -465,6 +466,21 @@ def test_a_server_that_came_first_has_the_say_and_answers_only_local_clients(dat
         with server.connect() as connection:
             connection.sendall(b"BACKUP .figures\r\n")
             assert connection.recv(100).startswith(b"-ERR")
+
+
+@pytest.mark.parametrize("mistake", ["port", "certificate"])
+def test_a_server_that_cannot_start_leaves_the_bucket_to_its_writer(data, url, mistake):
+    with (
+        marram.open(data.with_name("running"), backup_to=url, restore_from=url) as running,
+        socket.create_server(("127.0.0.1", 0)) as taken,
+    ):
+        wrong, why = ["--resp-port", str(taken.getsockname()[1])], "cannot listen"
+        if mistake == "certificate":
+            wrong, why = ["--tls-cert", f"{url}.pem", "--tls-key", f"{url}.pem"], "bucket.pem"
+        with pytest.raises(AssertionError, match=why):
+            ServerProcess(data, "--backup-to", url, "--restore-from", url, *wrong).start()
+        running[b"k"] = b"v"
+    assert restored(url) == {b"k": b"v"}
 
 
 def test_a_server_without_the_option_does_not_take_over(data, url):
