@@ -500,6 +500,9 @@ def test_a_program_with_backups_refuses_a_server_without_the_option(data, url):
 def test_a_server_that_has_come_unnoticed_is_reported_and_keeps_the_log(data, url, caplog):
     """A server of 0.10 does not refuse to take over."""
     with shared(data, backup_to=url) as db:
+        # A connection keeps the owner from exiting while the file is hidden. The handle would
+        # otherwise start the next owner, and write the file again.
+        db.ping()
         (data / "owner.backup").rename(data.with_name("hidden"))
         with ServerProcess(data):
             data.with_name("hidden").rename(data / "owner.backup")

@@ -170,6 +170,15 @@ def test_a_program_that_was_replaced_refuses_writes(
         assert old[b"a"] == b"lost"
 
 
+def test_an_idle_program_notices_that_it_was_replaced(tmp_path: Path, bucket: Path) -> None:
+    home: dict[str, Any] = {"backup_to": bucket, "restore_from": bucket}
+    with marram.open(tmp_path / "old", backup_every=0.01, **home) as old:
+        marram.open(tmp_path / "new", **home).close()
+        until(lambda: old.stats()["read_only"])
+        with pytest.raises(marram.ReadOnly, match="has taken over"):
+            old[b"a"] = b"refused"
+
+
 def test_backup_to_a_second_url_has_the_key_of_the_first(tmp_path: Path, bucket: Path) -> None:
     (key := tmp_path / "key").write_text("0f" * 32)
     with marram.open(tmp_path / "data", backup_to=bucket, backup_key_file=key) as db:
