@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Coroutine, Generator
-from typing import Any, Protocol, Self
+from typing import Any, Final, Protocol, Self
 
 from marram.api.handles.callers import like_async_def
 from marram.api.handles.watch import BufferedWatch, Closable, OnQuiet, ignore_quiet
@@ -20,6 +20,10 @@ from marram.foundation.coding.event import Event
 from marram.foundation.native.stack import check_stack
 
 _logger = logging.getLogger("marram.watch")
+
+# gather() and wait_for() each await a watch in a new task, which begins one turn of the loop later.
+# A task that is made after a server's reply takes longer than both together.
+_TURNS_OF_TASKS: Final = 2
 
 
 class AsyncSource(Closable, Protocol):
@@ -46,20 +50,20 @@ class _Done:
 class AsyncWatch(BufferedWatch[AsyncSource]):
     """Like Watch, for `async for`. `await` and `async with` start it, and raise LogGone."""
 
-    __slots__ = ("_is_late", "_is_pending", "_task")
+    __slots__ = ("_is_pending", "_task", "_turns")
 
     def __init__(self, source: AsyncSource, timeout_s: float | None, *, copies: bool) -> None:
         super().__init__(source, timeout_s, copies=copies)
         # While this is True, the watch will begin at whichever position the store has by then.
         self._is_pending = not (self._copies or self._position)
-        self._is_late = False
+        self._turns = 0  # the turns of the loop since watch(), as far as they matter
         self._task: object = None  # the caller of watch()
         if self._is_pending:
             try:
-                asyncio.get_running_loop().call_soon(self._note_late)
+                asyncio.get_running_loop().call_soon(self._note_turn)
                 self._task = asyncio.current_task()
             except RuntimeError:
-                self._note_late()
+                self._turns = 1
 
     def close(self) -> Awaitable[None]:  # type: ignore[override]
         """End the iteration at once; idempotent. It may be awaited, as every other close() is."""
@@ -75,8 +79,7 @@ class AsyncWatch(BufferedWatch[AsyncSource]):
         return self._next()
 
     def __await__(self) -> Generator[Any, Any, Self]:
-        # gather() and wait_for() await a watch in a task of their own, which is always a turn late.
-        if asyncio.current_task() is not self._task:
+        if asyncio.current_task() is not self._task and self._turns <= _TURNS_OF_TASKS:
             self._is_pending = False
         return self.__aenter__().__await__()
 
@@ -93,15 +96,17 @@ class AsyncWatch(BufferedWatch[AsyncSource]):
     async def __aexit__(self, *exc: object) -> None:
         self.close()
 
-    def _note_late(self) -> None:
-        self._is_late = True
+    def _note_turn(self) -> None:
+        self._turns += 1
+        if self._is_pending and self._turns <= _TURNS_OF_TASKS:
+            asyncio.get_running_loop().call_soon(self._note_turn)
 
     def _check_in_time(self) -> None:
         """Raise InvalidArgument if a start now could miss changes that came after watch().
 
         __anext__() calls this at once, because asyncio.wait_for() may await it only a turn later.
         """
-        if self._is_pending and self._is_late and self._is_open:
+        if self._is_pending and self._turns and self._is_open:
             error = InvalidArgument(
                 "this watch has not started yet, so it would miss the changes since the call of "
                 "watch(). Start it where it is made: `watch = await db.watch()`, as in "
