@@ -57,13 +57,11 @@ def address_of(running: Running) -> str:
 
 def contents(directory: Path) -> dict[int, list[Any]]:
     with marram.open(directory, create=False) as db:
-        return {
-            number: [
-                (key, value, round(db.keyspace(number).ttl(key) or 0, -1))
-                for key, value in db.keyspace(number).scan()
-            ]
-            for number in range(16)
-        }
+        found = {}
+        for number in range(16):
+            with db.keyspace(number).watch(snapshot=True, timeout=0) as events:
+                found[number] = [(each.key, each.value, each.deadline_ms) for each in events]
+        return found
 
 
 def test_a_dump_to_a_file_loads_as_an_equal_store(cli, store, tmp_path):
