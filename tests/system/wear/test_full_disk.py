@@ -102,13 +102,15 @@ def test_a_full_disk_takes_writes_again_after_clear_however_often(disk: Path, en
     assert min(counts) * 400 > DISK_BYTES / 4
 
 
+@pytest.mark.parametrize("kept_bytes", [0, 1 << 20])
 @pytest.mark.parametrize("ends_with_a_flush", [False, True])
 def test_a_disk_that_is_full_of_expired_tables_is_freed_without_any_write(
-    disk: Path, ends_with_a_flush: bool
+    disk: Path, ends_with_a_flush: bool, kept_bytes: int
 ) -> None:
     """That takes a logged time and a flush, for which another program has left no room."""
     clock, random = FakeClock(), Random(1)
-    with marram.open(disk / "data", engine="lsm", durability="none", env=clock.env) as db:
+    options = {"engine": "lsm", "durability": "none", "replica_log_bytes": kept_bytes}
+    with marram.open(disk / "data", env=clock.env, **options) as db:
         with suppress(marram.StoreFull):
             for number in range(DISK_BYTES // 2000):
                 db.put(key(number), random.randbytes(2000), ttl=3600)
