@@ -173,13 +173,15 @@ def test_commands_create_a_store_only_where_they_would_in_a_directory(run, url, 
 
 
 @pytest.mark.parametrize("place", ["URL", "PGOPTIONS", "service"])
-def test_a_search_path_is_not_taken_for_the_schema(url, schema, place, tmp_path, monkeypatch):
+def test_a_search_path_is_not_taken_for_the_schema(run, url, schema, place, tmp_path, monkeypatch):
     (tmp_path / "services").write_text("[shop]\noptions=-c SEARCH_PATH=tenant\n")
     monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
     monkeypatch.setenv("PGOPTIONS", "-c search_path=tenant" if place == "PGOPTIONS" else "")
     path = {"URL": "&options=-csearch_path%3Dtenant", "service": "&service=shop"}.get(place, "")
+    unnamed = url.removesuffix(f"&schema={schema}") + path
     with pytest.raises(marram.InvalidArgument, match="schema=marram"):
-        marram.connect(url.removesuffix(f"&schema={schema}") + path)
+        marram.connect(unnamed)
+    assert "search_path of" in run("queue", "put", "q", "1", "--connect", unnamed, status=1)
     marram.connect(url + path).close()
 
 
@@ -206,3 +208,16 @@ def test_a_forked_child_cannot_commit_its_parents_transaction(db):
         child.join(DEADLINE_S)
         t.rollback()
     assert (child.exitcode, list(db)) == (0, [b"child"])
+
+
+def test_reads_work_behind_a_pooler_that_remembers_a_read_only_server():
+    with postgres(*SETTINGS) as server, server.session() as sql:
+        sql.execute("ALTER ROLE marram SET default_transaction_read_only = on")
+        # The pooler greets every client with the settings of its first session.
+        with server.pooler("transaction") as pooled:
+            sql.execute("ALTER ROLE marram RESET default_transaction_read_only")
+            others = "FROM pg_stat_activity WHERE datname = 'postgres' AND pid <> pg_backend_pid()"
+            until(lambda: not sql.execute(f"SELECT pg_terminate_backend(pid) {others}").rowcount)
+            with connect(pooled) as db:
+                db[b"k"] = b"v"
+                assert db[b"k"] == b"v"

@@ -94,6 +94,7 @@ _MISMATCH: Final = (
     "Otherwise save the rows of marram_keys if it has any, drop marram's tables, and then restore "
     "a whole dump or connect again"
 )
+_READ_ONLY_SETTING: Final = b"default_transaction_read_only"
 _NO_LOG: Final = "this server lacks PostgreSQL's log"
 # The client waits this much longer than the server, whose timeout leaves no doubt about the
 # outcome.
@@ -166,6 +167,8 @@ class Connection:
         session.add_notice_handler(lambda notice: warned_in.add(notice.source_function))
         self._wait_s = None if timeout_s is None else timeout_s + _GRACE_S
         self._libpq = self._session.pgconn
+        # A pooler may report an outdated value at the login, so only a change counts.
+        self._first_report = self._libpq.parameter_status(_READ_ONLY_SETTING)
         self._socket = Readiness(self._libpq.socket)
         self._prepared: dict[str, bytes] = {}  # the names of prepared statements, by their SQL
         self._numbers = count()
@@ -257,8 +260,8 @@ class Connection:
 
     def has_become_read_only(self) -> bool:
         """Return whether the server has reported that since the login, as it does from 14 on."""
-        reported = self._libpq.parameter_status(b"default_transaction_read_only")
-        return reported == b"on" and self.state == "read-write"
+        reported = self._libpq.parameter_status(_READ_ONLY_SETTING)
+        return (self._first_report, reported) == (b"off", b"on") and self.state == "read-write"
 
     def is_stale(self) -> bool:
         """Return whether the server has sent something unasked, as it does when it hangs up."""

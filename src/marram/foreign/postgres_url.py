@@ -76,7 +76,9 @@ class PostgresTarget(ForeignTarget):
 
         login = shown("user", self.user)
         login += f":{shown('password', self.password)}" if self.password else ""
-        options = [("schema", self.schema), *self.options]
+        # A message always shows the schema. A URL that is parsed again must not gain one.
+        options = [("schema", self.schema)] if masks or self.names_schema else []
+        options += self.options
         options += [] if self.creates else [("create", "off")]
         options += [] if self.listens else [("listen", "off")]
         options += [("upgrade", "on")] if self.upgrades else []
