@@ -221,3 +221,26 @@ def test_reads_work_behind_a_pooler_that_remembers_a_read_only_server():
             with connect(pooled) as db:
                 db[b"k"] = b"v"
                 assert db[b"k"] == b"v"
+
+
+def test_a_trigger_may_write_to_a_table_that_has_row_security():
+    with postgres(*SETTINGS) as server:
+        connect(server.url("app")).close()
+        server.restore(b"""SET search_path = app; CREATE TABLE audit (key bytea);
+            ALTER TABLE audit ENABLE ROW LEVEL SECURITY; CREATE POLICY every ON audit USING (true);
+            CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql
+                AS 'BEGIN INSERT INTO app.audit VALUES (NEW.key); RETURN NEW; END';
+            CREATE TRIGGER note AFTER INSERT ON marram_keys FOR EACH ROW EXECUTE FUNCTION note();
+            CREATE ROLE writer LOGIN PASSWORD 'p';
+            GRANT USAGE ON SCHEMA app TO writer; GRANT ALL ON ALL TABLES IN SCHEMA app TO writer""")
+        with connect(url := server.url("app", "writer:p")) as db:
+            db[b"k"] = b"v"
+        server.restore(b"ALTER TABLE app.marram_keys ENABLE ROW LEVEL SECURITY")
+        with pytest.raises(marram.ServerError, match="policy"), connect(url) as db:
+            db.get(b"k")
+
+
+def test_the_error_for_a_renamed_primary_key_names_the_way_out(db, sql, schema):
+    sql.execute(f"ALTER INDEX {schema}.marram_keys_pkey RENAME TO rebuilt_pkey")
+    with pytest.raises(marram.Error, match="rename its primary key"):
+        db.get(b"k")

@@ -97,8 +97,12 @@ class Refused(Exception):
 
 def missing(text: str) -> Busy:
     """Return the error for a store of which a part is missing (rule restore-is-an-outage)."""
+    if "marram_keys_pkey" in text:
+        text += "; if you have rebuilt marram_keys, rename its primary key to that. Otherwise"
+    else:
+        text += ";"
     return Busy(
-        f"{text}; the store was dropped or emptied, or a dump is being restored. Wait for the "
+        f"{text} the store was dropped or emptied, or a dump is being restored. Wait for the "
         "restore; if it has failed, drop the schema and restore again"
     )
 

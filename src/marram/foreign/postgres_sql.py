@@ -167,8 +167,13 @@ SESSION: Final = """SELECT pg_backend_pid(),
     EXISTS (SELECT 1 FROM pg_tables WHERE schemaname = $1::text AND tablename = $2::text),
     EXISTS (SELECT 1 FROM pg_proc
         WHERE proname = 'pg_logical_emit_message' AND has_function_privilege(oid, 'EXECUTE')),
-    EXISTS (SELECT 1 FROM pg_policies WHERE schemaname = $1::text AND tablename = $3::text)"""
-"""The session's pid; whether the table $2 exists, the role may run FLUSH, and $3 has a policy."""
+    EXISTS (SELECT 1 FROM pg_policies WHERE schemaname = $1::text AND tablename = $3::text)
+        OR EXISTS (SELECT 1 FROM pg_tables WHERE schemaname = $1::text AND tablename = $3::text
+            AND hastriggers AND NOT rowsecurity)"""
+"""The session's pid; whether the table $2 exists, the role may run FLUSH, and $3 may use a policy.
+
+That is its own policy, or the policy of a table that one of its triggers writes to.
+"""
 TIME_LIMIT: Final = "SELECT set_config('statement_timeout', current_setting('lock_timeout'), true)"
 """Give the rest of the transaction the handle's timeout: for long work with a short reply."""
 TIMELINE: Final = f"SELECT {_TIMELINE}"
