@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from dataclasses import replace
 
 import pytest
 
@@ -12,6 +13,7 @@ import marram
 from marram.api.client import patience
 from marram.api.client.connection import greet
 from marram.api.client.leader import Route
+from marram.api.client.target import Fallback
 from marram.api.client.url import parse_url
 from marram.api.queues.outages import Outage
 from tests.api.client.spread import address_of
@@ -86,6 +88,18 @@ def test_only_a_primary_ends_a_wait_and_never_that_for_the_server_in_use(pair, m
             judge = patience.Patience(sock, slow, route, greet)
             assert judge.check(5, 10) and judge.check(9, 10)
         assert (route.target.address, route.dial_s(10)) == (slow, None if in_use == slow else 2)
+
+
+def test_a_new_handle_with_a_short_timeout_looks_for_the_primary_first(pair, monkeypatch):
+    monkeypatch.setattr(patience, "ask_in_background", lambda route, ask, pause_s: ask())
+    primary, replica = map(address_of, pair[:2])
+    slow = f"127.0.0.1:{free_port()}"
+    route = Route(parse_url(f"marram://{slow},{replica},{primary}"))
+    route.target = replace(route.target, fallback=Fallback(frozenset((slow, replica, primary))))
+    route.target.fallback.failed = frozenset([replica])
+    with socket.socket() as sock:
+        assert patience.Patience(sock, slow, route, greet).check(0.5, 1)
+    assert route.target.address == primary
 
 
 @both_faces

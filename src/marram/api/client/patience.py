@@ -113,7 +113,8 @@ class Patience:
             raise TimeoutError(errno.ETIMEDOUT, "no answer in time")
         if route is None or not self._is_time_to_ask(route, silent_s):
             return min(left_s, CHECK_S)
-        later_s = min(_ASK_LATER_S, (timeout_s or inf) / 2)
+        # However short the timeout is, the first request looks only for a primary.
+        later_s = min(_ASK_LATER_S, max((timeout_s or inf) / 2, _ASK_AFTER_S + CHECK_S))
         needs_primary = bool(route.standalone_at) or (route.topology is None and silent_s < later_s)
         ask = partial(self._ask, route, needs_primary=needs_primary)
         # Ask often at first, while an election is likely to end. The pause grows with the silence,
