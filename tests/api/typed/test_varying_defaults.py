@@ -1,6 +1,7 @@
 """A view gives an older value the same default at each read, or refuses the read."""
 
 import dataclasses
+import datetime
 import pickle
 import time
 from datetime import date
@@ -30,6 +31,12 @@ class Dated:
 class Stamped:
     name: str
     second: int = dataclasses.field(default_factory=lambda: int(time.time()))
+
+
+@dataclasses.dataclass
+class Shop:
+    name: str
+    opens: datetime.time = dataclasses.field(default_factory=lambda: datetime.time(9))
 
 
 class Model(pydantic.BaseModel):
@@ -66,6 +73,10 @@ def test_a_default_that_varies_is_refused_until_an_edit_has_stored_it(db, kind):
         pickle.loads(pickle.dumps(view_codec(kind))).decode(b'{"name":"Ada"}')
     users.edit("ada", lambda user: None)
     assert [users["ada"]] == [*users.values()]
+
+
+def test_an_attribute_named_time_is_no_clock(db):
+    assert db.dict("users", Shop)["ada"] == Shop("Ada")
 
 
 def test_a_nested_object_is_checked_only_if_the_value_has_one(db):

@@ -10,10 +10,11 @@ Threading: pure functions.
 from __future__ import annotations
 
 import dataclasses
+import dis
 from collections.abc import Iterable, Iterator
 from importlib import import_module
 from inspect import getmodule
-from types import BuiltinFunctionType, ModuleType
+from types import BuiltinFunctionType, CodeType, ModuleType
 from typing import Any, Final
 
 from marram.api.codecs.declared import CLOCKS, classes_named, with_newest
@@ -91,8 +92,11 @@ def _factories(kind: Any) -> Iterator[tuple[str, object, bool]]:
 
 def _is_clock(factory: object) -> bool:
     # Two calls of a clock may agree, although a later one differs.
-    names = getattr(getattr(factory, "__code__", None), "co_names", ())
-    used = map(getattr(factory, "__globals__", {}).get, names)
+    code, known = getattr(factory, "__code__", None), getattr(factory, "__globals__", {})
+    names = getattr(code, "co_names", ())
+    steps = dis.get_instructions(code) if isinstance(code, CodeType) else ()
+    # Only globals count as modules: the attribute in `datetime.time` is no clock.
+    used = (known.get(step.argval) for step in steps if step.opname == "LOAD_GLOBAL")
     modules = (getmodule(each) for each in used if type(each) in (ModuleType, BuiltinFunctionType))
     uses_time = any(module and module.__name__ == "time" for module in modules)
     return uses_time or not CLOCKS.isdisjoint((getattr(factory, "__name__", ""), *names))
