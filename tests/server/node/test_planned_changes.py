@@ -118,6 +118,15 @@ def test_a_primary_that_becomes_a_replica_closes_its_subscribers(net: Net) -> No
     assert not (stays.closed or operator.closed)
 
 
+def test_a_primary_that_is_deposed_closes_its_subscribers(net: Net) -> None:
+    old, _ = pair(net)
+    subscriber, reader = old.client(), old.client()
+    subscriber("SUBSCRIBE", "news")
+    old.node.replication.observe_epoch(old.store.epoch + 1)
+    net.settle()
+    assert subscriber.closed and not reader.closed
+
+
 @pytest.mark.parametrize("command", ["PUBLISH", "SPUBLISH"])
 def test_a_former_primary_refuses_publishers_until_it_leads_again(net: Net, command: str) -> None:
     old, new = pair(net)
