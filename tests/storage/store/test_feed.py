@@ -26,6 +26,7 @@ from marram.foundation.coding.batch import (
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.coding.event import TAKEN_KEY, Event, Scope, events_of, read_feed_position
 from marram.foundation.coding.slots import Slots, slot_of
+from marram.storage.store.history import History
 from marram.storage.store.read.feed import Feed
 from marram.storage.store.store import Store
 from tests.simulated.disk import MemoryEnv
@@ -253,7 +254,9 @@ def test_a_feed_that_has_read_all_goes_on_after_its_log_was_removed(
     store.close()
 
 
-def test_a_key_that_a_compaction_has_dropped_begins_again_from_nothing_in_all_copies() -> None:
+def test_a_key_that_a_compaction_has_dropped_begins_again_from_nothing_in_all_copies(monkeypatch):
+    # Like 0.10.0, the store then logs no deletion for an expired row of a table.
+    monkeypatch.setattr(History, "is_kept", False)
     env = MemoryEnv()
     store = open_store(env, "lsm", replica_log_bytes=1 << 30)
     db = DB(store)
