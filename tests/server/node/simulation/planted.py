@@ -158,8 +158,8 @@ BUGS = {
         "persist-vote-before-reply",
         "the file `member` is renamed, and its directory is not synced",
         "server/replication/record.py",
-        "put_in_place(env, directory, new_name, name)",
-        'env.rename(f"{directory}/{new_name}", f"{directory}/{name}")',
+        "text)\n    put_in_place(env, directory, new_name, name)",
+        'text)\n    env.rename(f"{directory}/{new_name}", f"{directory}/{name}")',
     ),
     "failed vote counts": Bug(
         "persist-vote-before-reply",
