@@ -173,7 +173,7 @@ EDITS = {
     "a library's dict": returning(
         "max(RATES)", "import logging.config; RATES = logging.config.ConvertingDict({$: 0})"
     ),
-    "a library's tuple": returning("DAY.tm_mday", "DAY = time.strptime('$', '%d')"),
+    "a library's tuple": returning("DAY.tm_mday", "DAY = time.strptime('2000 $', '%Y %d')"),
     "globals()": returning("globals()['hel' + 'per']()", "def helper(): return $"),
     "a manager of Django's": returning(
         "Row.objects.manager.all()",

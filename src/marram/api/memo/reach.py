@@ -550,7 +550,7 @@ class _Walk(BoundForms):
         for key, value in sorted(space.copy().items(), key=lambda item: str(item[0])):
             # Python and its libraries keep their records under such names, as in __slotnames__.
             is_record = str(key).startswith("_") and key.endswith("_") and not _is_method(value)
-            if _is_generated(value):
+            if key in ("__annotate_func__", "_abc_impl") or _is_generated(value):
                 forms.append(key)
             elif not is_record and self._counts(kind, key, f"{name}.{key}"):
                 forms += self._member(kind, key, value)
