@@ -286,7 +286,7 @@ def test_an_error_in_a_large_body_is_reported_where_it_is() -> None:
         assert refusal(put, body.encode()) == (400, f"the body is not JSON: {expected.value}")
 
 
-@pytest.mark.parametrize("broken", ["1 2", "1,", "tru", '{"a": 1,}', '"\\x"', "-"])
+@pytest.mark.parametrize("broken", ["1 2", "1,", "tru", '{"a": 1, 2}', '"\\x"', "-"])
 def test_an_error_among_many_members_is_reported_where_it_is(broken: str) -> None:
     body = '{"ops": [' + '{"op": "delete"},\n' * 2000 + broken + ", 1]}"
     with pytest.raises(json.JSONDecodeError) as expected:
