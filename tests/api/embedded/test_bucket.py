@@ -161,7 +161,7 @@ def test_a_program_that_was_replaced_refuses_writes(
         until(lambda: old.stats()["backup"]["count"])
         marram.open(tmp_path / "new", **home).close()
         old[b"a"] = b"lost"
-        until(lambda: old.stats()["read_only"])
+        until(lambda: old._store.closed)
         with pytest.raises(marram.ReadOnly, match="has taken over"):
             old[b"b"] = b"refused"
     with pytest.raises(marram.InvalidArgument, match=r"has taken over.*move .*old away"):
@@ -170,13 +170,28 @@ def test_a_program_that_was_replaced_refuses_writes(
         assert old[b"a"] == b"lost"
 
 
-def test_an_idle_program_notices_that_it_was_replaced(tmp_path: Path, bucket: Path) -> None:
-    home: dict[str, Any] = {"backup_to": bucket, "restore_from": bucket}
+@pytest.mark.parametrize("engine", ["memory", "lsm"])
+def test_an_idle_program_that_was_replaced_refuses_reads_and_writes(
+    tmp_path: Path, bucket: Path, engine: str
+) -> None:
+    home: dict[str, Any] = {"backup_to": bucket, "restore_from": bucket, "engine": engine}
+    with marram.open(tmp_path / "old", **home) as old:
+        old[b"a"] = b"old"
     with marram.open(tmp_path / "old", backup_every=0.01, **home) as old:
-        marram.open(tmp_path / "new", **home).close()
-        until(lambda: old.stats()["read_only"])
-        with pytest.raises(marram.ReadOnly, match="has taken over"):
-            old[b"a"] = b"refused"
+        snapshot = old.snapshot()
+        with marram.open(tmp_path / "new", **home) as new:
+            new[b"a"] = b"new"
+        until(lambda: old._store.closed)
+        for call in (
+            lambda: old.get(b"a"),
+            lambda: old.get_many([b"a"]),
+            lambda: list(old.scan()),
+            lambda: old.hash(b"h").get(b"f"),
+            lambda: snapshot.get(b"a"),
+            lambda: old.put(b"a", b"refused"),
+        ):
+            with pytest.raises(marram.Closed, match=r"has taken over.*empty directory"):
+                call()
 
 
 def test_backup_to_a_second_url_has_the_key_of_the_first(tmp_path: Path, bucket: Path) -> None:

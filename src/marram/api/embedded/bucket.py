@@ -121,8 +121,10 @@ def _open_with_backup(path: str, options: Options, plan: BackupPlan, archive: Ar
 
     def refuse(why: str) -> None:
         if plan.is_home:
-            with store.lock:
-                store.writer.refuse(f"{why}: writes made here would be lost")
+            store.close_outdated(
+                f"{why}. This store is outdated, so it refuses reads and writes. To get the "
+                "bucket's data, open an empty directory"
+            )
 
     try:
         backup = ContinuousBackup(
