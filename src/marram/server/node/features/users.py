@@ -35,11 +35,13 @@ from marram.errors import Corruption, InvalidArgument
 from marram.foundation.coding.batch import OWN_KEYSPACE, Change, delete, patch, put
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.coding.text import utf8_of
+from marram.foundation.env.api import Env
 from marram.foundation.env.layout import put_in_place, write_new
 from marram.server.node.access.default_user import decide, for_storing
 from marram.server.node.access.rights import (
     EVERYTHING,
     Denied,
+    Find,
     RuleError,
     User,
     digest_of,
@@ -203,7 +205,8 @@ class Users:
 
     def load(self) -> None:
         """Reload from the file or the store. Raises InvalidArgument, and changes nothing."""
-        users = self._from_file() if self._path else self._from_store()
+        env, path = self._node.env, self._path
+        users = read_users_file(env, path, self._find) if path else self._from_store()
         presented = digest_of(self._node.settings.replication.password)
         users[DEFAULT] = decide(users.get(DEFAULT, self._default), self.own_digest, presented)
         self._adopt(users, may_have_skipped=not self._path)
@@ -213,7 +216,8 @@ class Users:
         if not self._path:
             raise CommandError(NO_FILE)
         try:
-            self._check_links(self._from_file().get(DEFAULT, self._default))
+            users = read_users_file(self._node.env, self._path, self._find)
+            self._check_links(users.get(DEFAULT, self._default))
             self.load()
         except InvalidArgument as error:
             raise CommandError(f"ERR {error}") from None
@@ -492,43 +496,48 @@ class Users:
         self._blank_bytes = end - sum(len(line.text) for line in lines.values())
         return users
 
-    def _from_file(self) -> dict[str, User]:
-        env, path = self._node.env, self._path
-        try:
-            file = env.open(path)
-            try:
-                if file.size() > FILE_BYTES_MAX:
-                    raise InvalidArgument(f"users_file {path}: {_too_long(file.size())}")
-                data = file.read(file.size(), 0)
-            finally:
-                file.close()
-        except OSError as error:
-            raise InvalidArgument(f"users_file {path}: {error.strerror}") from None
-        try:
-            text = utf8_of(data)
-        except ValueError as error:
-            raise InvalidArgument(f"users_file {path}: {error}") from None
-        found: dict[str, User] = {}
-        for number, line in enumerate(text.splitlines(), 1):
-            if line.lstrip()[:1] in (b"", b"#"):
-                continue
-            # Only passwords must be text. ACL SAVE writes names and patterns with any bytes.
-            for word in line.split():
-                if word.startswith(b">") and word.decode(errors="replace").encode() != word:
-                    raise InvalidArgument(
-                        f"users_file {path}: line {number} is not UTF-8; save it as UTF-8"
-                    )
-            user = self._read(line, f"{self._path}:{number}: ")
-            if user.name in found:
-                raise InvalidArgument(f"{self._path}:{number}: a user must be defined only once")
-            found[user.name] = user
-        return found
+    def _read(self, line: bytes) -> User:
+        return _read_line(line, self._find)
 
-    def _read(self, line: bytes, where: str = "") -> User:
+
+def read_users_file(env: Env, path: str, find: Find) -> dict[str, User]:
+    """Return the users of a users file, by name. Raises InvalidArgument."""
+    try:
+        file = env.open(path)
         try:
-            return read_user(line.decode("utf-8", "surrogateescape"), self._find)
-        except RuleError as error:
-            raise InvalidArgument(f"{where}{error}") from None
+            if file.size() > FILE_BYTES_MAX:
+                raise InvalidArgument(f"users_file {path}: {_too_long(file.size())}")
+            data = file.read(file.size(), 0)
+        finally:
+            file.close()
+    except OSError as error:
+        raise InvalidArgument(f"users_file {path}: {error.strerror}") from None
+    try:
+        text = utf8_of(data)
+    except ValueError as error:
+        raise InvalidArgument(f"users_file {path}: {error}") from None
+    found: dict[str, User] = {}
+    for number, line in enumerate(text.splitlines(), 1):
+        if line.lstrip()[:1] in (b"", b"#"):
+            continue
+        # Only passwords must be text. ACL SAVE writes names and patterns with any bytes.
+        for word in line.split():
+            if word.startswith(b">") and word.decode(errors="replace").encode() != word:
+                raise InvalidArgument(
+                    f"users_file {path}: line {number} is not UTF-8; save it as UTF-8"
+                )
+        user = _read_line(line, find, f"{path}:{number}: ")
+        if user.name in found:
+            raise InvalidArgument(f"{path}:{number}: a user must be defined only once")
+        found[user.name] = user
+    return found
+
+
+def _read_line(line: bytes, find: Find, where: str = "") -> User:
+    try:
+        return read_user(line.decode("utf-8", "surrogateescape"), find)
+    except RuleError as error:
+        raise InvalidArgument(f"{where}{error}") from None
 
 
 def no_permission(denied: Denied) -> str:
