@@ -122,9 +122,11 @@ def test_a_start_that_fails_does_not_take_the_bucket_over(tmp_path: Path) -> Non
     home = {"backup_to": str(tmp_path / "bucket"), "restore_from": str(tmp_path / "bucket")}
     with serving(tmp_path / "running", **home) as running:
         taken = int(running.server.addresses["resp"].rpartition(":")[2])
+        (tmp_path / "invalid").write_text("user ann on +nosuchcommand\n")
         for mistake, why in [
             ({"resp_port": taken}, "cannot listen"),
             ({"users_file": str(tmp_path / "missing")}, "users_file"),
+            ({"users_file": str(tmp_path / "invalid")}, "invalid:1"),
         ]:
             with (
                 pytest.raises((InvalidArgument, StartFailed), match=why),
@@ -384,8 +386,28 @@ def test_a_promotion_first_reads_what_the_bucket_has(tmp_path: Path) -> None:
             assert ask(replica, b"MGET", b"a", b"b") == [b"uploaded"] * 2
 
 
+def test_a_promotion_at_the_start_is_refused_while_the_bucket_has_more(tmp_path: Path) -> None:
+    (tmp_path / "bucket").mkdir()
+    url = f"file://{tmp_path}/bucket"
+    with marram.open(tmp_path / "primary") as db:
+        db.backup(url)
+        with serving(tmp_path / "replica", replica_of=url):
+            pass
+        db[b"a"] = b"uploaded"
+        db.backup(url)
+    with (
+        pytest.raises(InvalidArgument, match="marram promote"),
+        serving(tmp_path / "replica", replica_of="none"),
+    ):
+        pass
+    with serving(tmp_path / "replica") as replica:
+        until(lambda: ask(replica, b"GET", b"a") == b"uploaded")
+    with serving(tmp_path / "replica", replica_of="none") as promoted:
+        assert ask(promoted, b"GETDEL", b"a") == b"uploaded"
+
+
 @pytest.mark.parametrize("hangs", [False, True])
-def test_a_promotion_goes_on_without_a_bucket_that_cannot_be_read(
+def test_only_a_promotion_at_the_start_goes_on_without_a_bucket_that_cannot_be_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, hangs: bool
 ) -> None:
     def fail(*_: object) -> None:
@@ -399,9 +421,31 @@ def test_a_promotion_goes_on_without_a_bucket_that_cannot_be_read(
     with serving(tmp_path / "replica", replica_of=url) as replica:
         monkeypatch.setattr("marram.server.replication.bucket_link._SILENT_S", 0.2)
         monkeypatch.setattr(Archive, "single", fail)
-        assert ask(replica, b"REPLICAOF", b"NO", b"ONE") == OK
+        assert "--replica-of none" in str(ask(replica, b"REPLICAOF", b"NO", b"ONE"))
+        assert "READONLY" in str(ask(replica, b"INCR", b"a"))
+    with serving(tmp_path / "replica", replica_of="none") as replica:
         is_back.set()
         assert ask(replica, b"INCR", b"a") == 2 and "may lack writes" in caplog.text
+
+
+def test_a_replica_goes_on_following_after_a_refused_promotion(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError("the bucket is down")
+
+    (tmp_path / "bucket").mkdir()
+    url = f"file://{tmp_path}/bucket"
+    monkeypatch.setattr("marram.server.replication.bucket_link._RETRY_S", 0.02)
+    with marram.open(tmp_path / "primary") as db:
+        db.backup(url)
+        with serving(tmp_path / "replica", replica_of=url, backup_every=3600) as replica:
+            link = replica.server.node.replication.bucket_link
+            until(lambda: link.is_verified and not link._is_fetching)
+            with monkeypatch.context() as outage:
+                outage.setattr(Archive, "single", fail)
+                assert "is down" in str(ask(replica, b"REPLICAOF", b"NO", b"ONE"))
+            assert until(lambda: not link.trouble)
 
 
 def test_a_replica_with_another_engine_is_not_ready_once_it_stops_at_a_gap(

@@ -69,6 +69,10 @@ _IS_EMPTY: Final = (
     "ERR this replica cannot be promoted, because it has no copy of its primary's data yet. "
     "Promote another replica, or restart this one with --replica-of none to begin an empty store"
 )
+_IS_UNREAD: Final = (
+    "ERR this replica is not promoted, because it cannot read the rest of its bucket: {}. Try "
+    "again, or restart it with --replica-of none to drop the writes that it has not read"
+)
 _LINK_MODULES: Final = (
     "marram.server.replication.trial",
     "marram.server.replication.upstream_connection",
@@ -146,6 +150,10 @@ class ByOperator:
         replication = self.replication
         store, env = self._store, self._store.env
         if upstream == NO_ONE:
+            if "://" in record.upstream:
+                from marram.server.replication.bucket_link import check_caught_up
+
+                check_caught_up(self._node, record.upstream)
             if record != Record():
                 epoch = epochs.of_promotion(env.wall_ms(), store.epoch, record.deposed_by)
                 store.raise_epoch(epoch)
@@ -274,10 +282,12 @@ class ByOperator:
             raise CommandError(_IS_EMPTY)
         deferred = Deferred()
 
-        def caught_up() -> None:
+        def caught_up(trouble: str) -> None:
             self._is_trying = False
             try:
                 self._check_change()
+                if trouble:
+                    raise CommandError(_IS_UNREAD.format(trouble))
             except CommandError as error:
                 self._node.settle(deferred, ErrorReply(str(error)))
             else:
