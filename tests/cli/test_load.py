@@ -171,6 +171,20 @@ def test_a_table_above_a_wider_one_is_not_taken_for_a_title(cli):
     assert (cli("load", "--key", "Date", stdin=statement).code, len(stored())) == (0, 1)
 
 
+@pytest.mark.parametrize("above", ["Name,Alice\nClass,3b\n\n", "Name,Alice,\nClass,3b,\n"])
+def test_labels_that_may_be_a_table_are_left_out_on_request(cli, above):
+    load = partial(cli, "load", "--key", "Name", stdin=f"{above}Name,Term,Grade\nArt,1,A".encode())
+    done = load()
+    assert (done.code, "--one-header" in done.error, os.listdir()) == (1, True, [])
+    assert load("--one-header").code == 0
+    assert stored() == {"Art": {"Name": "Art", "Term": "1", "Grade": "A"}}
+
+
+def test_one_wide_row_with_the_keys_name_does_not_become_the_one_header(cli):
+    done = cli("load", "--key", "id", "--one-header", stdin=b"id,name\n1,a\n2,id,x\n")
+    assert (done.code, "--one-header" in done.error, os.listdir()) == (1, False, [])
+
+
 @pytest.mark.parametrize(
     "text",
     [

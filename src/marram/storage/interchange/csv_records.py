@@ -135,7 +135,7 @@ def _refusing_totals(records: Iterator[Record]) -> Iterator[Record]:
 def _records(
     text: TextIO, head: str, key: str, report: Report, dialect: Dialect
 ) -> Iterator[Record]:
-    header, key = _header(head, key, dialect.quotes)
+    header, key = _header(head, key, dialect)
     if header.has_title:
         report.note(f"the header is on line {header.line}; the text above it is not loaded")
     names, unnamed, named, key_at = _layout(header, key)
@@ -296,9 +296,9 @@ def _names(cells: list[str]) -> list[str]:
     return names
 
 
-def _header(head: str, key: str, quotes: bool | None) -> tuple[_Row, str]:
+def _header(head: str, key: str, dialect: Dialect) -> tuple[_Row, str]:
     """Return the header, and its spelling of `key`, which may differ in case."""
-    rows = _outside_cells(_first_rows(head, quotes), key)
+    rows = _outside_cells(_first_rows(head, dialect.quotes), key)
     found = [row for row in rows if key.lower() in map(str.lower, row.names)]
     if not rows:
         raise InvalidArgument("the file has no header, a row with the names of the columns")
@@ -321,16 +321,23 @@ def _header(head: str, key: str, quotes: bool | None) -> tuple[_Row, str]:
     if not found:
         raise NeedsOptions(
             f"there is no column {key!r}; line {header.line} has {listed(header.names)}",
-            csv_options(head, quotes),
+            csv_options(head, dialect.quotes),
         )
-    for row, below in pairwise(rows[: rows.index(header) + 1]):
+    end = rows.index(header) + 1
+    widths = [len(row.names) for row in rows[end:] if row.delimiter == header.delimiter]
+    for row, below in pairwise(rows[:end]):
+        # A row that is too narrow for the data below the header cannot be the only header.
+        is_narrow = row in found and len(row.names) < max(widths, default=0)
+        if is_narrow and dialect.has_one_header:
+            continue
+        way = ". --one-header leaves out all text above that line" * is_narrow
         is_joined = (row.delimiter, row.block) == (header.delimiter, header.block)
         is_alike = row in found or (row.cells == header.cells and row.width >= header.width)
         if is_joined and is_alike and row.width > 1:
             raise InvalidArgument(
                 f"line {header.line} has {key!r}, but the header may be line {row.line}, with "
                 f"{listed(row.names)}. If so, give each column a name, and --key one of them; "
-                f"if not, put an empty row above line {header.line}"
+                f"if not, put an empty row above line {header.line}{way}"
             )
         # A row such as "Date,2026-01-31" is a label with its value, and not a header.
         has_names = sum(name[:1].isalpha() for name in row.names) > 1
@@ -338,7 +345,7 @@ def _header(head: str, key: str, quotes: bool | None) -> tuple[_Row, str]:
         if row in found and row.delimiter == header.delimiter and has_names and has_rows:
             raise InvalidArgument(
                 f"lines {row.line} and {header.line} may be the headers of two tables. Put each "
-                f"table into its own file, or delete the text above line {header.line}"
+                f"table into its own file, or delete the text above line {header.line}{way}"
             )
     ((name, count),) = Counter(header.columns).most_common(1)
     if count > 1:
