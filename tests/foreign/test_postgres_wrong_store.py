@@ -185,6 +185,19 @@ def test_a_search_path_is_not_taken_for_the_schema(run, url, schema, place, tmp_
     marram.connect(url + path).close()
 
 
+def test_a_search_path_may_name_only_the_usual_schemas(monkeypatch):
+    with postgres(*SETTINGS) as server:
+        url = server.url("app").removesuffix("&schema=app")
+        for path in "public", '"marram"', r"marram,\ PUBLIC -c jit=off":
+            monkeypatch.setenv("PGOPTIONS", f"-c search_path={path}")
+            with connect(url) as db:
+                assert db.setdefault(b"first", path.encode()) == b"public"
+        for path in "public2", r"public,\ tenant", '"Public"', "public --search-path=tenant":
+            monkeypatch.setenv("PGOPTIONS", f"-c search_path={path}")
+            with pytest.raises(marram.InvalidArgument, match="schema=marram"):
+                connect(url)
+
+
 def test_a_block_guards_its_store_whatever_the_options_of_another_url(db, url):
     with connect(f"{url}&application_name=other&create=off") as other, db.transaction() as t:
         with pytest.raises(marram.InvalidArgument, match="inside a transaction"):

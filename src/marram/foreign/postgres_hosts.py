@@ -18,6 +18,7 @@ Threading: any thread. A race can make the order worse, or ask the other servers
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -54,6 +55,9 @@ _DEFAULTS: Final = {
 """libpq's options, unless the URL gives them."""
 _WHERE: Final = ("host", "hostaddr", "port")
 _OWN_ORDERS: Final = {(_WANTED, "prefer-standby"), ("load_balance_hosts", "random")}
+_USUAL: Final = r'((?i:public|marram)|"public"|"marram")'
+_OWN_PATH: Final = re.compile(rf"(?i:search[-_]path)=(?!{_USUAL}(,(\\ )?{_USUAL})*(\s|$))")
+"""Finds a search_path in libpq's `options` that may be meant to keep programs apart."""
 
 # The timeout of a login that only asks. libpq waits at least this long for a connection.
 _ASKING_S: Final = 2
@@ -88,7 +92,7 @@ class Hosts:
                 "password_file, and those of libpq"
             )
         given = target.parameters()
-        if not target.names_schema and "search_path" in _merged(given).get("options", "").lower():
+        if not target.names_schema and _OWN_PATH.search(_merged(given).get("options", "")):
             raise InvalidArgument(
                 "marram does not use the search_path of the URL, PGOPTIONS or a service file, so "
                 "programs that differ in it would share one store. Add schema=NAME to the URL, or "
