@@ -421,6 +421,18 @@ def test_row_security_hides_no_keys_and_works_with_a_policy(role, db, sql):
         assert (before.increment(b"n"), before[b"k"], db[b"k"]) == (1, b"v", b"v")
 
 
+@pytest.mark.parametrize("table", ["history", "head", "marks", "epochs"])
+def test_a_policy_on_another_table_works_and_hides_no_keys(role, db, sql, table):
+    db.put(b"k", b"v")
+    sql.execute(f"ALTER TABLE marram_{table} ENABLE ROW LEVEL SECURITY")
+    sql.execute(f"CREATE POLICY every_row ON marram_{table} USING (true)")
+    with marram.connect(role) as handle:
+        assert (handle.increment(b"n"), handle[b"k"]) == (1, b"v")
+    sql.execute("ALTER TABLE marram_keys ENABLE ROW LEVEL SECURITY")
+    with pytest.raises(marram.ServerError, match="a policy"), marram.connect(role) as handle:
+        handle.get(b"k")
+
+
 def test_a_role_without_usage_gets_a_clear_error(role, sql, schema):
     sql.execute(f"REVOKE USAGE ON SCHEMA {schema} FROM {schema}")
     with pytest.raises(marram.ServerError, match="permission denied for schema"):

@@ -94,6 +94,7 @@ _MISMATCH: Final = (
     "Otherwise save the rows of marram_keys if it has any, drop marram's tables, and then restore "
     "a whole dump or connect again"
 )
+_TABLES: Final = b"marram_head marram_keys marram_history marram_marks marram_epochs"
 _READ_ONLY_SETTING: Final = b"default_transaction_read_only"
 _NO_LOG: Final = "this server lacks PostgreSQL's log"
 # The client waits this much longer than the server, whose timeout leaves no doubt about the
@@ -418,7 +419,7 @@ class Connection:
 
     async def _set_up(self, unfit: Sequence[str], timeout_s: float | None) -> None:
         schema = self._target.schema
-        asked = [(sql.SERVER, ()), (sql.SESSION, [schema.encode(), b"marram_head", b"marram_keys"])]
+        asked = [(sql.SERVER, ()), (sql.SESSION, [schema.encode(), b"marram_head", _TABLES])]
         (server,), ((pid, has_head, may_flush, has_policy),) = map(rows_of, await self.run(asked))
         self.version, self.state = server
         if self.state in unfit:

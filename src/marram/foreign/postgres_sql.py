@@ -167,12 +167,15 @@ SESSION: Final = """SELECT pg_backend_pid(),
     EXISTS (SELECT 1 FROM pg_tables WHERE schemaname = $1::text AND tablename = $2::text),
     EXISTS (SELECT 1 FROM pg_proc
         WHERE proname = 'pg_logical_emit_message' AND has_function_privilege(oid, 'EXECUTE')),
-    EXISTS (SELECT 1 FROM pg_policies WHERE schemaname = $1::text AND tablename = $3::text)
-        OR EXISTS (SELECT 1 FROM pg_tables WHERE schemaname = $1::text AND tablename = $3::text
-            AND hastriggers AND NOT rowsecurity)"""
-"""The session's pid; whether the table $2 exists, the role may run FLUSH, and $3 may use a policy.
+    (SELECT bool_or(has_policy OR hastriggers) AND bool_and(has_policy OR NOT rowsecurity)
+        FROM (SELECT hastriggers, rowsecurity, tablename IN
+                (SELECT tablename FROM pg_policies WHERE schemaname = $1::text) AS has_policy
+            FROM pg_tables WHERE schemaname = $1::text
+                AND tablename::text = ANY(string_to_array($3::text, ' '))) AS own)"""
+"""The session's pid; whether the table $2 exists, the role may run FLUSH, and $3 may use policies.
 
-That is its own policy, or the policy of a table that one of its triggers writes to.
+$3 has the names of tables. They may use their own policies, or those of tables that their triggers
+write to, unless one of them has row security without a policy.
 """
 TIME_LIMIT: Final = "SELECT set_config('statement_timeout', current_setting('lock_timeout'), true)"
 """Give the rest of the transaction the handle's timeout: for long work with a short reply."""
