@@ -100,7 +100,8 @@ class Face:
         return self._db.position
 
     def keys(self) -> list[bytes]:
-        return list(self._db)
+        # Without iter(), list() would also count the keys.
+        return list(iter(self._db))
 
     def keyspace(self, number: int) -> Face:
         return Face(self._db.keyspace(number))
