@@ -769,6 +769,33 @@ def test_a_reader_leaves_a_primary_that_has_become_a_replica(pair, connect, monk
     assert until(lambda: reader.get(b"k") == b"new")
 
 
+def test_handles_leave_a_deposed_primary(pair, connect) -> None:
+    old, new, _ = pair
+    both = "{},{}:{}".format(url(old), *new.address())
+    reader = connect(both, timeout=1)
+    with (
+        marram.connect(both) as watcher,
+        watcher.watch(b"k", timeout=DEADLINE_S) as watch,
+        old.connect() as subscriber,
+    ):
+        assert reader.get(b"k") == b"v"
+        subscriber.ask(b"SUBSCRIBE", b"news")
+        epoch = connect(url(new)).promote().epoch
+        connect(url(new)).put(b"k", b"new")
+        old.call(lambda it: it.node.replication.observe_epoch(epoch))
+        assert connect(both).get(b"k") == b"new"
+        assert until(lambda: reader.get(b"k") == b"new")
+        assert next(iter(watch)).value == b"new"
+        assert until(lambda: not old.call(lambda it: list(it.node.clients)))
+    new.stop()
+    with pytest.raises((marram.NotLeader, marram.ConnectionLost)):
+        reader.get(b"k")
+    alone = connect(url(old))
+    assert alone.get(b"k") == b"v"
+    alone.promote()
+    assert reader.get(b"k") == b"v"
+
+
 def test_a_handle_passes_a_replica_that_awaits_its_primarys_confirmation(
     pair, connect, tmp_path
 ) -> None:

@@ -60,14 +60,17 @@ def hello(context: Context, args: Args) -> Answer:
             session.name = name
         if protocol:
             session.set_protocol(protocol)
+        # INFO and ROLE still call a deposed primary "master", so that Sentinel makes it follow.
+        role = context.node.replication
         return {
             b"server": b"redis",
             b"version": COMPATIBLE_VERSION.encode(),
             b"proto": session.protocol,
             b"id": session.id,
             b"mode": b"cluster" if context.node.is_member else b"standalone",
-            b"role": b"replica" if context.node.replication.is_replica else b"master",
+            b"role": b"replica" if role.is_replica or role.deposed_by else b"master",
             b"modules": [],
+            **({b"deposed": 1} if role.deposed_by else {}),
             **({} if member is None else member.membership.shard.greeting()),
         }
 

@@ -512,8 +512,8 @@ class Replication:
         if self._store.has_uncommitted:
             self.hooks.give_up(0, self._store.last)
         self._restart_links(DEPOSED)
-        # No message arrives here any more, and the address may lead to the new primary.
-        self.disconnect_subscribers()
+        # Readers, watches and subscribers get no refusal, so they would stay with the old data.
+        self.hooks.dismiss()
 
     def stop_changed(self) -> None:
         """Called when `serves_nothing` has changed: end the links, and notify the clients."""
