@@ -35,7 +35,7 @@ class Installation:
     """Servers in threads. `old` is the primary, and `new` its replica; both have k = v."""
 
     def __init__(self, cli: Cli, folder: Path, stack: ExitStack) -> None:
-        self._cli, self._folder, self._stack = cli, folder, stack
+        self.cli, self._folder, self._stack = cli, folder, stack
         self._count = 0
 
     def pair(self, **options: Any) -> tuple[Running, Running]:
@@ -55,7 +55,7 @@ class Installation:
         return running
 
     def promote(self, running: Running, *arguments: str) -> Done:
-        return self._cli("promote", "--connect", at(running), *arguments)
+        return self.cli("promote", "--connect", at(running), *arguments)
 
 
 @pytest.fixture
@@ -278,6 +278,14 @@ def test_a_primary_without_a_resp_port_is_not_taken_for_dead(
         assert "has no RESP port" in site.promote(new).error
     old.stop()
     assert site.promote(new).code == 0
+
+
+def test_a_url_of_several_servers_changes_no_role(site: Installation) -> None:
+    old, new = site.pair()
+    both = f"marram://{at(new)},{at(old)}"
+    for words in (["promote"], ["promote", "--force"], ["follow", new.server.addresses["frame"]]):
+        assert "names several servers" in site.cli(*words, "--connect", both).error
+    assert (info(old)["role"], info(new)["role"]) == ("master", "slave")
 
 
 @pytest.mark.parametrize("cause", ["dropped", "refused", "deposed"])

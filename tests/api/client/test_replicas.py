@@ -769,6 +769,15 @@ def test_a_reader_leaves_a_primary_that_has_become_a_replica(pair, connect, monk
     assert until(lambda: reader.get(b"k") == b"new")
 
 
+def test_a_handle_of_several_servers_changes_no_role(pair, connect) -> None:
+    primary, replica, _ = pair
+    db = connect("{},{}:{}".format(url(replica), *primary.address()))
+    for change in (db.promote, lambda: db.follow("127.0.0.1", free_port())):
+        with pytest.raises(marram.InvalidArgument, match="names several servers"):
+            change()
+    assert [each.server.node.replication.is_replica for each in pair[:2]] == [False, True]
+
+
 def test_handles_leave_a_deposed_primary(pair, connect) -> None:
     old, new, _ = pair
     both = "{},{}:{}".format(url(old), *new.address())

@@ -90,6 +90,7 @@ class AsyncKeyCalls(AsyncRemoteDB):
         await self._send(calls.ping())
 
     async def follow(self, host: str, port: int) -> None:
+        self._home.shards.check_names_one("follow")
         await self._send(calls.follow(host, port))
 
     def cached(self, key: bytes) -> bytes | None:

@@ -44,7 +44,8 @@ def promote(location: Location, as_json: bool, force: bool) -> None:
     from marram.api.client.schemes import is_foreign
     from marram.cli.cluster.switchover import switch_over
 
-    is_alone = force or is_foreign(location.address or "")
+    # The handle refuses a URL of several servers.
+    is_alone = force or is_foreign(location.address or "") or location.target().others
     outcome = None if is_alone else switch_over(location.target())
     if outcome is None:
         with location.connect() as server:
