@@ -11,7 +11,9 @@ from typing import Any
 
 import pytest
 
+from marram.errors import InvalidArgument
 from marram.foundation.protocol.replies import OK, ErrorReply
+from marram.storage.store import epochs
 from tests.polling import until
 from tests.server.serving import DEADLINE_S, Running
 from tests.server.test_bucket import ask, figures
@@ -162,6 +164,36 @@ def test_a_replica_that_has_no_more_than_the_bucket_follows_a_takeover(site: Sit
     new = site.container(min_acks=0)
     follow(replica, new)
     site.check_goes_on(new, replica, BOTH)
+
+
+@pytest.mark.parametrize(("end", "min_acks"), [("stop", 0), ("crash", 1), ("restart", 0)])
+def test_an_empty_server_takes_no_bucket_from_a_promoted_one(
+    site: Site, end: str, min_acks: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # One real promotion in 250 gets a number that does not show it.
+    of_promotion = epochs.of_promotion
+    monkeypatch.setattr(epochs, "of_promotion", lambda *given: of_promotion(*given) | 1)
+    old, new = site.pair()
+    old.stop()
+    assert ask(new, b"REPLICAOF", b"NO", b"ONE") == OK
+    replica = site.container(new)
+    until(lambda: ask(new, b"SET", b"next", b"v") == OK)
+    assert not new.server.node.upkeep.backups.continuous.upload_now()
+    with pytest.raises(InvalidArgument, match=r"was promoted.*--replica-of none"):
+        site.container(min_acks=min_acks)
+    assert not new.server.node.replication.replaced
+    if end == "stop":
+        site.check_goes_on(new, replica, BOTH)
+        return
+    replica.stop()
+    if end == "restart":
+        new.stop()
+        new = site.start("1", backup_to=str(site.bucket), backup_every="1h")
+        assert not new.server.node.upkeep.backups.continuous.upload_now()
+    site.crash(new)
+    with pytest.raises(InvalidArgument, match="was promoted"):
+        site.container(min_acks=min_acks)
+    assert values(site.container("none", min_acks=0)) == BOTH
 
 
 def test_a_primary_that_restores_itself_reuses_no_position(site: Site) -> None:

@@ -49,6 +49,8 @@ def restore_if_empty(config: ServerConfig, env: Env, directory: str) -> None:
     # bucket over only once it leads, and not at the restore.
     # So does a primary that needs replicas, which must first confirm that it lacks no write.
     takes_over = config.restore_from == config.backup_to and not config.cluster
+    if takes_over and not config.replica_of:
+        lost.check_has_no_successor(source, directory)
     purpose = Purpose.TAKE_OVER if takes_over and not config.needs_replicas else Purpose.RESUME
     url = config.backup_to
     target = Archive.open(env, url, config.backup_key_file) if url else None

@@ -374,6 +374,8 @@ class ContinuousBackup:
         is_unfinished = self._new_copy is not None or self._safe < 0
         if is_unfinished and not self.replaced and not self._errors["upload"]:
             self._attempt("upload", self._upload_last_copy)
+        if not self._last_error():
+            self._attempt("upload", self._uploader.note_stop)
 
     def _may_finish_later(self) -> bool:
         """Whether the archive lacks writes only because of an outage, and the close may retry."""

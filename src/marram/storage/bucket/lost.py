@@ -32,6 +32,7 @@ from marram.storage.bucket.folder import archive_in
 from marram.storage.bucket.objects import BucketUnavailable
 from marram.storage.bucket.restore import NoBackups, Purpose, restore_if_empty
 from marram.storage.store.backup_end import is_scheduled
+from marram.storage.store.epochs import is_promoted
 from marram.storage.store.store import Store
 from marram.storage.tools.folder import archives_in, names_in, stores_in
 
@@ -172,6 +173,25 @@ def restore_at_start(
         restore_if_empty(source, directory, purpose, engine, may_begin_empty=is_home)
     except NoBackups:
         raise NoBackups(why_not_restored(source.url, names)) from None
+
+
+def check_has_no_successor(home: Archive, directory: str) -> None:
+    """Raise InvalidArgument if an empty server would take its bucket from a promoted one.
+
+    A former primary and its successor look alike once their directories are empty. So only a clean
+    stop of the successor, or the operator, can allow the takeover.
+    """
+    if home.bucket.env.exists(f"{directory}/{VERSION}"):
+        return
+    # The restore reports damage, and names the point that it can give.
+    with suppress(Corruption, UnsupportedFormat):
+        if (end := home.end()) and is_promoted(end.epoch) and not end.has_stopped:
+            raise InvalidArgument(
+                f"{directory} has no data, and a restore would take {home.url} from a server that "
+                "was promoted, and may still run. To follow that server, add --replica-of "
+                "HOST:FRAMEPORT. To replace it, stop it first. If it is lost, start once with "
+                "--replica-of none"
+            )
 
 
 def check_may_add(store: Store, root: str) -> None:

@@ -36,6 +36,8 @@ from marram.storage.store.history import Mark
 _PREFIX: Final = struct.Struct("<QQq8s")
 _PREFIX_SIZE: Final = _PREFIX.size + 4
 TOKEN_BYTES: Final = 8
+STOPPED: Final = b"stop"
+"""A token ends with these bytes if a promoted writer has uploaded all its writes, and stopped."""
 
 
 class End(NamedTuple):
@@ -66,6 +68,11 @@ class End(NamedTuple):
     def wall_ms(self) -> int:
         """`time_ms` by the wall clock."""
         return self.time_ms - self.ahead_ms
+
+    @property
+    def has_stopped(self) -> bool:
+        """Whether the writer has marked this segment as its last one before a stop."""
+        return self.token.endswith(STOPPED)
 
 
 class Segment(NamedTuple):

@@ -54,13 +54,14 @@ from marram.storage.bucket.copies import (
     write_contents,
 )
 from marram.storage.bucket.objects import PROBE, check_apart
-from marram.storage.bucket.segment import TOKEN_BYTES, End, Packer
+from marram.storage.bucket.segment import STOPPED, TOKEN_BYTES, End, Packer
 from marram.storage.bucket.upkeep import RENEW_MS, Upkeep
 from marram.storage.engines.choice import LSM
 from marram.storage.engines.contract import Progress
 from marram.storage.log.decoder import end_of
 from marram.storage.log.tail import Frame
 from marram.storage.store.backup_places import Place, check_mounted, record_place
+from marram.storage.store.epochs import is_promoted
 from marram.storage.store.history import FIRST_EPOCH, Mark
 from marram.storage.store.store import Store
 from marram.storage.tools.backup import check_has_all_data
@@ -198,7 +199,9 @@ class Uploader:
                 # needed.
                 even_if_idle = False
             is_idle = end.mark.sequence >= committed
-            if is_idle and not even_if_idle and time_ms - end.time_ms < HEARTBEAT_MS:
+            # After a restart, the archive must no longer say that its writer has stopped.
+            is_current = time_ms - end.time_ms < HEARTBEAT_MS and not end.has_stopped
+            if is_idle and not even_if_idle and is_current:
                 if watches and not is_checked and self._archive.single(end.number + 1):
                     self.check_soon()
                     continue
@@ -235,6 +238,15 @@ class Uploader:
         if not self.is_restorable:
             why = self.damage or "no copy could be added"
             raise OSError(f"{self._archive.url} cannot be restored: {why}")
+
+    def note_stop(self) -> None:
+        """At a clean stop, let an empty server take over from this promoted one (lost.py)."""
+        end, store = self.end, self._store
+        is_ours = end is not None and self._continues and end.epoch == self._epoch == store.epoch
+        if end and is_ours and is_promoted(end.epoch) and end.mark.sequence >= store.committed:
+            packer = self._next_segment(end.series, end.mark, end.time_ms)
+            packer.end = packer.end._replace(token=packer.end.token[len(STOPPED) :] + STOPPED)
+            self._append(packer, 0)
 
     def read_back(self) -> None:
         """Read every byte that the newest state needs. After damage, upload() begins a series."""

@@ -42,6 +42,8 @@ _HISTORIES: Final = 997
 # A promotion reads the clock in steps of this length.
 _TICK_MS: Final = 4
 _SELF_RESTORED: Final = _HISTORIES // _TICK_MS + 1
+# Lower epochs were counted, by elections or by earlier releases.
+_FROM_CLOCK: Final = 10**12
 
 
 def of_promotion(now_ms: int, epoch: int, known: int = 0) -> int:
@@ -76,6 +78,11 @@ def history(epoch: int) -> int:
 def is_elected(epoch: int, earlier: int) -> bool:
     """Whether only elections have led from the epoch `earlier` to `epoch`."""
     return epoch - earlier < _PER_MS
+
+
+def is_promoted(epoch: int) -> bool:
+    """Whether an epoch's number shows a promotion. One promotion in 250 looks like a restore."""
+    return epoch >= _FROM_CLOCK and 0 < epoch % _PER_MS < _SELF_RESTORED
 
 
 def is_newly_restored(epoch: int, newest_epoch: int) -> bool:
