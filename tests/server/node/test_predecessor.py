@@ -119,6 +119,27 @@ def test_a_wiped_primary_serves_nothing(net: Net, was_deposed: bool) -> None:
     assert keys_of(wiped) == [b"early"] and not net.worlds["b"].env.exists(FILE)
 
 
+@pytest.mark.parametrize("is_promoted", [False, True])
+@pytest.mark.parametrize("disk", ["empty", "snapshot"])
+def test_a_primary_that_lacks_writes_is_stopped_in_time_at_each_start(
+    net: Net, disk: str, is_promoted: bool
+) -> None:
+    machine = net.worlds["a"].machine
+    disks = [MemoryEnv(seed=n) if disk == "empty" else machine.crash_clone(1.0, n) for n in (7, 8)]
+    write(net, net.worlds["a"], "later")
+    net.advance(200)
+    net.stop("a")
+    if is_promoted:
+        promote(net, "b")
+    for each in disks:
+        client = start(net, "a", machine=each).client()
+        assert client("SET", "k", "v") is PENDING
+        net.advance(HOLD_MS + 100)
+        assert client.result() != OK
+        net.advance(5000 * (disk == "snapshot"))
+        net.stop("a")
+
+
 def test_a_replica_of_a_wiped_primary_goes_on_stopping_it_after_its_promotion(net: Net) -> None:
     for seed in (7, 8):
         net.stop("a")

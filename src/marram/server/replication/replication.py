@@ -560,6 +560,9 @@ class Replication:
         for other in list(self.replica_connections):
             if other is not link and other.feed.node_id == link.feed.node_id:
                 other.displace()
+        # A witness logs in again each second, which must not fill the log.
+        if self.serves_nothing:
+            return
         _logger.info("replica %s logged in", link.name)
         # Warn even without min_acks, because any single write may ask for an ack level.
         if not self.is_replica and self._store.options.durability != "sync":
@@ -604,7 +607,7 @@ class Replication:
         self.replica_connections.remove(link)
         self.look_for_audience()
         node_id = link.feed.node_id
-        if node_id:
+        if node_id and not self.serves_nothing:
             _logger.info("replica %s left: %s", link.name, why)
         if node_id and all(other.feed.node_id != node_id for other in self.replica_connections):
             self.levels.left(node_id)

@@ -33,6 +33,7 @@ _REFUSALS: Final = {
         "start it with an empty directory and --replica-of"
     ),
 }
+_CHEAP: Final = (Code.LOWER_EPOCH, Code.RESTART, Code.FOREIGN_STORE, Code.DIVERGED)
 
 
 def _lasting_refusal(link: UpstreamConnection) -> str:
@@ -82,7 +83,7 @@ class Probe(UpstreamConnection):
     def is_costly(self) -> bool:
         """Whether the other server logs or delays the refusal that it has sent."""
         refusal = self.follower.refusal
-        return refusal is not None and refusal.code not in (Code.LOWER_EPOCH, Code.RESTART)
+        return refusal is not None and refusal.code not in _CHEAP
 
     def received(self, link: int, data: bytes) -> None:
         """Handle bytes from the other server."""
