@@ -9,7 +9,7 @@ import json
 import shutil
 import signal
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -278,6 +278,24 @@ def test_a_primary_without_a_resp_port_is_not_taken_for_dead(
         assert "has no RESP port" in site.promote(new).error
     old.stop()
     assert site.promote(new).code == 0
+
+
+def test_a_former_primary_that_starts_empty_after_a_switchover_is_stopped(
+    site: Installation,
+) -> None:
+    old, new = site.pair(min_acks=1)
+    port = old.address("frame")[1]
+    assert site.promote(new).code == 0
+    until(lambda: '"is_failover": true' in _predecessor_of(new))
+    old.stop()
+    wiped = site.serve(frame_port=port)
+    assert until(lambda: "serves nothing" in str(ask(wiped, "GET k")))
+
+
+def _predecessor_of(running: Running) -> str:
+    with suppress(FileNotFoundError):
+        return Path(running.server.directory, "predecessor").read_text()
+    return ""
 
 
 def test_a_url_of_several_servers_changes_no_role(site: Installation) -> None:

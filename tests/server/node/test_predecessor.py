@@ -116,7 +116,41 @@ def test_a_wiped_primary_serves_nothing(net: Net, was_deposed: bool) -> None:
     check_is_stopped(wiped)
     run(net, wiped, "REPLICAOF", "b", port_of("b"))
     net.advance(6000)
-    assert keys_of(wiped) == [b"early"] and not net.worlds["b"].env.exists(FILE)
+    assert keys_of(wiped) == [b"early"] and not wiped.node.replication.has_replicas
+
+
+@pytest.mark.parametrize("restarts", ["", "a", "b"])
+@pytest.mark.parametrize("how", ["switchover", "failover"])
+def test_a_former_primary_that_is_wiped_after_it_has_followed_serves_nothing(
+    net: Net, how: str, restarts: str
+) -> None:
+    if how == "failover":
+        net.stop("a")
+        promote(net, "b")
+        net.world("a", machine=net.worlds["a"].machine)
+    run(net, net.worlds["a"], "REPLICAOF", "b", port_of("b"))
+    promote(net, "b")
+    net.advance(12_000)
+    if restarts:
+        net.restart(restarts)
+        net.advance(7000)
+    links = net.worlds["a"].node.replication.link_numbers
+    before = next(links)
+    net.advance(6000)
+    assert next(links) == before + 1, "a connected replica is not dialled"
+    net.stop("a")
+    wiped = start(net, "a", machine=MemoryEnv(seed=7))
+    net.advance(HOLD_MS - 100)
+    check_is_stopped(wiped)
+
+
+def test_the_dialling_ends_once_the_former_primary_follows_another_server(net: Net) -> None:
+    net.stop("a")
+    new = promote(net, "b")
+    net.world("c", "b")
+    net.world("a", "c", machine=net.worlds["a"].machine)
+    net.advance(12_000)
+    assert not new.env.exists(FILE)
 
 
 @pytest.mark.parametrize("is_promoted", [False, True])
@@ -159,7 +193,7 @@ def test_the_dialling_ends_once_the_operator_has_chosen(net: Net, choice: str) -
     net.advance(1000)
     run(net, old, "REPLICAOF", *(("b", port_of("b")) if choice == "follow" else ("NO", "ONE")))
     net.advance(6000)
-    assert not new.env.exists(FILE) and reasons(old) == reasons(new) == []
+    assert new.env.exists(FILE) == (choice == "follow") and reasons(old) == reasons(new) == []
     assert keys_of(new) == [b"early", b"later"]
     assert (b"later" in keys_of(old)) == (choice == "follow")
 

@@ -4,11 +4,13 @@ Rule successor-deposes: a replica that is promoted while its primary does not an
 primary's place. It keeps dialling the primary's address, and logs in there as a replica with all
 its data would. A former primary that is still running, or has restarted, is deposed by the higher
 epoch. One that has lost its disk is contradicted (witnesses.py). The dialling ends once the server
-there follows, or has been promoted again. It pauses while this server is not the primary.
+there follows another one, or has been promoted again. It pauses while this server is not the
+primary, and while that server is connected as its replica, because it may yet start empty.
 
 A replica that is promoted while its primary answers is merely detached, as for a staging copy, and
-forgets that primary. A copy of a directory has no predecessor. Neither has a replica of a shard, of
-a bucket or of another replica: it has never dialled a primary that an operator chooses.
+forgets that primary, unless that then follows it, as in a switchover. A copy of a directory has no
+predecessor. Neither has a replica of a shard, of a bucket or of another replica: it has never
+dialled a primary that an operator chooses.
 
 The file `predecessor` is replaced atomically:
 
@@ -17,7 +19,7 @@ The file `predecessor` is replaced atomically:
     address      where this server has reached the primary
     node         this server's id at that time, because a clone of a disk keeps `file`
     epoch        the epoch of this server's promotion; 0 before it
-    is_failover  the primary did not answer then. If false, the next dial decides
+    is_failover  the primary was silent then, or has followed since. If false, the next dial decides
     file         the number that the file system gave this file, which a copy does not have
 
 Not here: the handshakes (trial.py); what the former primary does about them (by_operator.py).
@@ -67,6 +69,12 @@ class Predecessor:
         self._known: _Known | None = None
         self._probe: Probe | None = None
         self._due_ns = 0
+        # This is the run id of the process that was last seen at the primary's address.
+        self._run_id = b""
+        # This primary was forgotten because it answered, but it may still follow this server.
+        self._detached: _Known | None = None
+        # The last dial has found a replica that was not connected here.
+        self._was_elsewhere = False
 
     def load(self) -> None:
         """Read the file, unless it is malformed or a copy. It blocks. Raises OSError."""
@@ -80,6 +88,7 @@ class Predecessor:
     def promoted(self, epoch: int, silent: str = "") -> None:
         """This replica begins `epoch`. silent: its upstream, if that is known not to answer."""
         self.close()
+        self._detached, self._was_elsewhere = None, False
         if self._known is not None:
             self._change(self._known._replace(epoch=epoch, is_failover=False))
             if silent == self._known.address:
@@ -92,6 +101,11 @@ class Predecessor:
             return
         if role.is_replica:
             self.note_upstream()
+        elif self._is_connected:
+            self._due_ns, self._was_elsewhere = 0, False
+            if (detached := self._detached) is not None:
+                self._detached = None
+                self._change(detached._replace(is_failover=True))
         elif known and self._is_successor and self._probe is None and now_ns >= self._due_ns:
             self._dial(known)
 
@@ -101,7 +115,8 @@ class Predecessor:
         if not (role.is_replica and role.is_verified):
             return
         source = None if link is None else link.follower.source
-        if source is not None and not source.primary:
+        if link is not None and source is not None and not source.primary:
+            self._run_id = link.follower.upstream_run_id
             self._change(_Known(role.upstream, role.node_id.hex()))
         elif source is None or known is None or source.primary != known.address:
             self._change(None)
@@ -119,6 +134,12 @@ class Predecessor:
         is_primary = not (store.read_only or self._role.deposed_by)
         return is_primary and known is not None and known.epoch == store.epoch
 
+    @property
+    def _is_connected(self) -> bool:
+        """Whether the server at the former primary's address is logged in here as a replica."""
+        feeds = (link.feed for link in self._role.replica_connections)
+        return any(feed.node_id and feed.run_id == self._run_id for feed in feeds)
+
     def _dial(self, known: _Known) -> None:
         from marram.server.replication.trial import Probe, Succession
         from marram.server.replication.upstream_connection import SILENT_S
@@ -131,17 +152,25 @@ class Predecessor:
         self._probe, known = None, self._known
         if known is None or not (self._is_successor and self._role.is_steady):
             return
+        # A server whose role is being changed refuses a dial before it names its run id.
+        self._run_id = probe.follower.upstream_run_id or self._run_id
+        now_ns = self._role.node.env.monotonic_ns()
+        was_elsewhere, self._was_elsewhere = self._was_elsewhere, probe.found_replica
         if not known.is_failover:
             if probe.is_answered and not probe.found_other_store:
+                self._detached = known
                 self._change(None)
             else:
                 self._begin_failover()
+        elif probe.found_replica and (self._is_connected or not was_elsewhere):
+            # After a restart of either server, that replica needs some time to connect here.
+            self._due_ns = now_ns + _LONG_PAUSE_NS
         elif probe.is_settled:
             _logger.info("the server at %s is no former primary any more", known.address)
             self._change(None)
         else:
             pause_ns = _LONG_PAUSE_NS if probe.is_costly else _PAUSE_NS
-            self._due_ns = self._role.node.env.monotonic_ns() + pause_ns
+            self._due_ns = now_ns + pause_ns
 
     def _begin_failover(self) -> None:
         assert self._known is not None

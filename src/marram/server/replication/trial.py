@@ -71,13 +71,18 @@ class Probe(UpstreamConnection):
         return "" if self._store.store_id.hex() in self.follower.trouble else _lasting_refusal(self)
 
     @property
+    def found_replica(self) -> bool:
+        """Whether a Succession has found a replica, or its own server."""
+        is_refused = self.follower.trouble.startswith((Code.BEHIND.name, Code.SELF.name))
+        return is_refused or len(self.follower.route) > 1
+
+    @property
     def is_settled(self) -> bool:
         """Whether a Succession has found a replica, its own server, or a later promotion."""
         refusal = self.follower.refusal
         if refusal is not None and refusal.code is Code.FOREIGN_STORE:
             return refusal.epoch > FIRST_EPOCH
-        is_no_primary = self.follower.trouble.startswith((Code.BEHIND.name, Code.SELF.name))
-        return is_no_primary or bool(self.follower.route)
+        return self.found_replica or bool(self.follower.route)
 
     @property
     def is_costly(self) -> bool:
