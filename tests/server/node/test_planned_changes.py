@@ -118,13 +118,13 @@ def test_a_primary_that_becomes_a_replica_closes_its_subscribers(net: Net) -> No
     assert not (stays.closed or operator.closed)
 
 
-def test_a_primary_that_is_deposed_closes_its_subscribers(net: Net) -> None:
+@pytest.mark.parametrize("command", ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"])
+def test_a_deposed_primary_refuses_subscribers(net: Net, command: str) -> None:
     old, _ = pair(net)
-    subscriber, reader = old.client(), old.client()
-    subscriber("SUBSCRIBE", "news")
     old.node.replication.observe_epoch(old.store.epoch + 1)
     net.settle()
-    assert subscriber.closed and not reader.closed
+    assert "deposed" in old.client().error(command, "news")
+    assert "deposed" in net.restart("a").client().error(command, "news")
 
 
 @pytest.mark.parametrize("command", ["PUBLISH", "SPUBLISH"])

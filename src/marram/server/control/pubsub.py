@@ -63,7 +63,10 @@ def _punsubscribe(context: Context, args: Args) -> Reply:
 
 def _check_gets_messages(context: Context) -> None:
     """Raise CommandError at a server that the primary's messages cannot reach."""
-    if context.node.replication.is_behind_bucket:
+    replication = context.node.replication
+    if replication.deposed_by:
+        raise CommandError(replication.write_refusal)
+    if replication.is_behind_bucket:
         raise CommandError(
             "READONLY this replica follows a bucket, and gets no messages: subscribe at the primary"
         )
