@@ -71,7 +71,7 @@ ONE_OF_EACH: list[Message] = [
     Delivered(70_000),
     Followed("host:7381"),
     Testimony(b"n" * 16, b"s" * 16, Mark(2, 99, 7), True, "host:7379"),
-    Source("host:7381", True, 2),
+    Source("host:7381", True, 2, False),
     Verdict(Mark(2, 99, 7), True),
     Refusal(Code.SELF, 3, "a server cannot be its own replica"),
 ]
@@ -98,7 +98,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(Delivered, u64),
     st.builds(Followed, text),
     st.builds(Testimony, id16, id16, mark, st.booleans(), text),
-    st.builds(Source, text, st.booleans(), st.integers(0, 1000)),
+    st.builds(Source, text, st.booleans(), st.integers(0, 1000), st.booleans()),
     st.builds(Verdict, mark, st.booleans()),
     st.just(Ready()),
     st.builds(Ack, u64, u64, u64),

@@ -173,7 +173,7 @@ _LAYOUTS: Final = (
     _Layout(23, messages.SnapshotEnd, lists=U32, checksum=U32),
     _Layout(24, messages.Demand, is_needed=FLAG, data_bytes=U64),
     _Layout(25, messages.Syncs, are_awaited=FLAG),
-    _Layout(26, messages.Source, is_guarded=FLAG, min_acks=U16, primary=TEXT),
+    _Layout(26, messages.Source, is_guarded=FLAG, is_auto=FLAG, min_acks=U16, primary=TEXT),
     _Layout(27, messages.Verdict, newest=MARK, is_lost=FLAG),
     # From either end.
     _Layout(32, Refusal, code=one_of(Code), epoch=U64, text=TEXT),

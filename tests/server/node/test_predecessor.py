@@ -306,6 +306,23 @@ def test_a_replica_knows_that_its_primary_has_stopped_waiting_for_it(net: Net, e
     assert bool(why_behind(replica)) == (end == "crash")
 
 
+@pytest.mark.parametrize("options", [{"min_acks": 0}, {"ack_on_disk": False}])
+def test_the_end_of_a_clients_wait_is_no_sign_of_lost_writes(
+    net: Net, options: dict[str, Any]
+) -> None:
+    primary, replica = net.restart("a", **options), net.worlds["b"]
+    net.advance(2000)
+    net.unsynced.add(replica)
+    client = primary.client()
+    client("SET", "k", "v")
+    net.advance(100)
+    assert client("WAITAOF", "0", "1", "0") is PENDING
+    net.advance(200)
+    net.unsynced.clear()
+    net.advance(500)
+    assert client.result()[1] == 1 and why_behind(replica) == ""
+
+
 def test_a_replica_that_is_awaited_lacks_no_acknowledged_write(net: Net) -> None:
     write(net, net.worlds["a"], "later")
     net.cut(net.worlds["a"], net.worlds["b"])

@@ -12,9 +12,11 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from marram.cluster.replication import effects as fx
+from marram.cluster.replication.acks import Level
 from marram.cluster.replication.messages import Source, Testimony, Verdict
 from marram.server.replication.replication import Replication
 from marram.storage.store.history import FIRST_EPOCH, Mark
@@ -59,11 +61,13 @@ def source_of(role: Replication) -> Source | None:
     if role.node.is_member:
         return None
     if not role.is_replica:
-        return Source("", role.witnesses.is_guarded, role.levels.rules.need)
+        rules = role.levels.rules
+        is_auto = role.has_default_level and rules.level is Level.ON_DISK
+        return Source("", role.witnesses.is_guarded, rules.need, is_auto)
     link = role.upstream_connection
     if link is None or (source := link.follower.source) is None:
         return None
-    return Source(source.primary or link.upstream, source.is_guarded, source.min_acks)
+    return replace(source, primary=source.primary or link.upstream)
 
 
 def verdicts_at(role: Replication) -> dict[Mark, bool] | None:

@@ -471,7 +471,7 @@ class Replication:
         self.deposed_by, self.is_superseded = 0, False
         self._opened_at = self._store.last
         self._awaits_commit = self._needs_acks
-        self.levels.begin(rules(self._store.last), is_auto=self._has_default_level)
+        self.levels.begin(rules(self._store.last), is_auto=self.has_default_level)
         self.hooks.appended()
         self._restart_links("another role")
         self.update_refusals()
@@ -488,7 +488,7 @@ class Replication:
         return self.node.is_member or self.node.settings.replication.min_acks > 0
 
     @property
-    def _has_default_level(self) -> bool:
+    def has_default_level(self) -> bool:
         """Whether rule wait-while-one-keeps-up applies.
 
         It does not apply with a weaker durability, by which the operator has asked for speed.
