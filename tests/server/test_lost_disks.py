@@ -13,7 +13,6 @@ import pytest
 
 from marram.errors import InvalidArgument
 from marram.foundation.protocol.replies import OK, ErrorReply
-from marram.storage.store import epochs
 from tests.polling import until
 from tests.server.serving import DEADLINE_S, Running
 from tests.server.test_bucket import ask, figures
@@ -168,11 +167,8 @@ def test_a_replica_that_has_no_more_than_the_bucket_follows_a_takeover(site: Sit
 
 @pytest.mark.parametrize(("end", "min_acks"), [("stop", 0), ("crash", 1), ("restart", 0)])
 def test_an_empty_server_takes_no_bucket_from_a_promoted_one(
-    site: Site, end: str, min_acks: int, monkeypatch: pytest.MonkeyPatch
+    site: Site, end: str, min_acks: int
 ) -> None:
-    # One real promotion in 250 gets a number that does not show it.
-    of_promotion = epochs.of_promotion
-    monkeypatch.setattr(epochs, "of_promotion", lambda *given: of_promotion(*given) | 1)
     old, new = site.pair()
     old.stop()
     assert ask(new, b"REPLICAOF", b"NO", b"ONE") == OK
@@ -194,6 +190,19 @@ def test_an_empty_server_takes_no_bucket_from_a_promoted_one(
     with pytest.raises(InvalidArgument, match="was promoted"):
         site.container(min_acks=min_acks)
     assert values(site.container("none", min_acks=0)) == BOTH
+
+
+def test_a_promoted_server_restores_itself_after_a_crash(site: Site) -> None:
+    old, new = site.pair()
+    old.stop()
+    assert ask(new, b"REPLICAOF", b"NO", b"ONE") == OK
+    site.container(new)
+    until(lambda: ask(new, b"SET", b"next", b"v") == OK)
+    assert not new.server.node.upkeep.backups.continuous.upload_now()
+    site.crash(new)
+    rmtree(new.server.directory)
+    url = f"file://{site.bucket}"
+    assert values(site.start("1", backup_to=url, restore_from=url)) == BOTH
 
 
 def test_a_primary_that_restores_itself_reuses_no_position(site: Site) -> None:

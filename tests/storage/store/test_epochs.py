@@ -23,6 +23,13 @@ def test_a_later_promotion_from_the_same_epoch_gets_a_higher_one(epoch: int) -> 
 
 
 @pytest.mark.parametrize("epoch", STARTS)
+def test_the_epoch_of_each_successor_shows_its_promotion(epoch: int) -> None:
+    for now_ms in range(NOW_MS, NOW_MS + 1000):
+        assert epochs.is_promoted(epochs.of_successor(now_ms, epoch, 0))
+        assert not epochs.is_promoted(epochs.of_restore(now_ms, epoch, is_chosen=False))
+
+
+@pytest.mark.parametrize("epoch", STARTS)
 def test_with_a_clock_that_is_behind_promotions_still_rise_and_differ(epoch: int) -> None:
     known = epochs.of_restore(NOW_MS, epoch)
     made = {epochs.of_promotion(ms, epoch, known) for ms in range(0, 996, 4)}

@@ -155,7 +155,7 @@ class ByOperator:
 
                 check_caught_up(self._node, record.upstream)
             if record != Record():
-                epoch = epochs.of_promotion(env.wall_ms(), store.epoch, record.deposed_by)
+                epoch = epochs.of_successor(env.wall_ms(), store.epoch, record.deposed_by)
                 store.raise_epoch(epoch)
                 write_record(env, store.directory, Record())
                 if record.upstream:
@@ -310,7 +310,7 @@ class ByOperator:
         silent = upstream if link is not None and link.is_silent else ""
 
         def stopped() -> None:
-            epoch = epochs.of_promotion(env.wall_ms(), store.epoch, rival)
+            epoch = epochs.of_successor(env.wall_ms(), store.epoch, rival)
             if upstream:
                 self._predecessor.promoted(epoch, silent)
             record = partial(write_record, env, store.directory, Record())

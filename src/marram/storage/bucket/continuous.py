@@ -34,7 +34,7 @@ from marram.foundation.env.api import Task
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.objects import BucketUnavailable
 from marram.storage.bucket.plan import lack_text
-from marram.storage.bucket.segment import End
+from marram.storage.bucket.segment import End, claim_of
 from marram.storage.bucket.upkeep import Upkeep
 from marram.storage.bucket.uploader import (
     NewCopy,
@@ -109,6 +109,7 @@ class ContinuousBackup:
         self._standing = standing
         self._on_replaced = on_replaced
         self._uploader = Uploader(store, archive, self._is_leading)
+        self._uploader.claim = claim_of(store.env.hostname(), store.directory)
         self._upkeep = Upkeep(archive, keep_s or None, self._check_going_on)
         self._has_stated_retention = False
         self._closing = threading.Event()

@@ -31,8 +31,8 @@ from marram.storage.bucket.choice import chain_in, series_in
 from marram.storage.bucket.folder import archive_in
 from marram.storage.bucket.objects import BucketUnavailable
 from marram.storage.bucket.restore import NoBackups, Purpose, restore_if_empty
+from marram.storage.bucket.segment import claim_of
 from marram.storage.store.backup_end import is_scheduled
-from marram.storage.store.epochs import is_promoted
 from marram.storage.store.store import Store
 from marram.storage.tools.folder import archives_in, names_in, stores_in
 
@@ -178,14 +178,15 @@ def restore_at_start(
 def check_has_no_successor(home: Archive, directory: str) -> None:
     """Raise InvalidArgument if an empty server would take its bucket from a promoted one.
 
-    A former primary and its successor look alike once their directories are empty. So only a clean
-    stop of the successor, or the operator, can allow the takeover.
+    Once their directories are empty, a former primary differs from its successor only by host name
+    and path. Any other server may take over after the successor's clean stop, or by the operator.
     """
-    if home.bucket.env.exists(f"{directory}/{VERSION}"):
+    env = home.bucket.env
+    if env.exists(f"{directory}/{VERSION}"):
         return
     # The restore reports damage, and names the point that it can give.
     with suppress(Corruption, UnsupportedFormat):
-        if (end := home.end()) and is_promoted(end.epoch) and not end.has_stopped:
+        if (end := home.end()) and end.claim not in (b"", claim_of(env.hostname(), directory)):
             raise InvalidArgument(
                 f"{directory} has no data, and a restore would take {home.url} from a server that "
                 "was promoted, and may still run. To follow that server, add --replica-of "

@@ -30,14 +30,15 @@ from marram.storage.log.format import (
 )
 from marram.storage.log.tail import Frame, LogScan
 from marram.storage.log.writer import FrameWriter
+from marram.storage.store.epochs import is_promoted
 from marram.storage.store.history import Mark
 
 # size of the log u64, series u64, ahead ms i64, token; a checksum u32 follows
 _PREFIX: Final = struct.Struct("<QQq8s")
 _PREFIX_SIZE: Final = _PREFIX.size + 4
 TOKEN_BYTES: Final = 8
-STOPPED: Final = b"stop"
-"""A token ends with these bytes if a promoted writer has uploaded all its writes, and stopped."""
+_CLAIM: Final = b"pr"
+_CLAIM_BYTES: Final = 4
 
 
 class End(NamedTuple):
@@ -70,9 +71,16 @@ class End(NamedTuple):
         return self.time_ms - self.ahead_ms
 
     @property
-    def has_stopped(self) -> bool:
-        """Whether the writer has marked this segment as its last one before a stop."""
-        return self.token.endswith(STOPPED)
+    def claim(self) -> bytes:
+        """The claim_of() a promoted writer that was running, which ends the token; or b""."""
+        tail = self.token[-_CLAIM_BYTES:]
+        return tail if tail.startswith(_CLAIM) and is_promoted(self.epoch) else b""
+
+
+def claim_of(hostname: str, directory: str) -> bytes:
+    """Return the bytes by which a promoted writer knows its own segments after losing its disk."""
+    where = f"{hostname}\0{directory}".encode("utf-8", "surrogateescape")
+    return (_CLAIM + crc32(where).to_bytes(4, "little"))[:_CLAIM_BYTES]
 
 
 class Segment(NamedTuple):

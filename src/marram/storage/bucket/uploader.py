@@ -54,7 +54,7 @@ from marram.storage.bucket.copies import (
     write_contents,
 )
 from marram.storage.bucket.objects import PROBE, check_apart
-from marram.storage.bucket.segment import STOPPED, TOKEN_BYTES, End, Packer
+from marram.storage.bucket.segment import TOKEN_BYTES, End, Packer
 from marram.storage.bucket.upkeep import RENEW_MS, Upkeep
 from marram.storage.engines.choice import LSM
 from marram.storage.engines.contract import Progress
@@ -119,6 +119,8 @@ class Uploader:
         self.complete_ms = 0
         self.confirmed = 0
         self.damage = ""
+        self.claim = b""
+        """After a promotion, tokens end with these bytes, to keep empty servers away (lost.py)."""
         self.segments = 0  # uploaded so far
         self.uploaded_bytes = 0  # counts only the batches
         self._store = store
@@ -199,8 +201,9 @@ class Uploader:
                 # needed.
                 even_if_idle = False
             is_idle = end.mark.sequence >= committed
-            # After a restart, the archive must no longer say that its writer has stopped.
-            is_current = time_ms - end.time_ms < HEARTBEAT_MS and not end.has_stopped
+            # After a restart, a promoted writer must claim the archive again.
+            lacks_claim = self._claim_due not in (b"", end.claim)
+            is_current = time_ms - end.time_ms < HEARTBEAT_MS and not lacks_claim
             if is_idle and not even_if_idle and is_current:
                 if watches and not is_checked and self._archive.single(end.number + 1):
                     self.check_soon()
@@ -243,10 +246,13 @@ class Uploader:
         """At a clean stop, let an empty server take over from this promoted one (lost.py)."""
         end, store = self.end, self._store
         is_ours = end is not None and self._continues and end.epoch == self._epoch == store.epoch
-        if end and is_ours and is_promoted(end.epoch) and end.mark.sequence >= store.committed:
-            packer = self._next_segment(end.series, end.mark, end.time_ms)
-            packer.end = packer.end._replace(token=packer.end.token[len(STOPPED) :] + STOPPED)
-            self._append(packer, 0)
+        if end and is_ours and end.claim and end.mark.sequence >= store.committed:
+            self.claim = b""
+            self._append(self._next_segment(end.series, end.mark, end.time_ms), 0)
+
+    @property
+    def _claim_due(self) -> bytes:
+        return self.claim if is_promoted(self._epoch) else b""
 
     def read_back(self) -> None:
         """Read every byte that the newest state needs. After damage, upload() begins a series."""
@@ -497,7 +503,7 @@ class Uploader:
 
     def _next_segment(self, series: int, start: Mark, time_ms: int) -> Packer:
         """Begin the segment after `end`."""
-        store, number = self._store, self._next_number()
+        store, number, claim = self._store, self._next_number(), self._claim_due
         empty = End(
             store.store_id,
             number,
@@ -507,7 +513,7 @@ class Uploader:
             time_ms,
             store.now_ms(),
             store.clock.ahead_ms,
-            self._env.random_bytes(TOKEN_BYTES),
+            self._env.random_bytes(TOKEN_BYTES - len(claim)) + claim,
         )
         return Packer(empty, self._buffer)
 

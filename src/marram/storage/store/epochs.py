@@ -59,6 +59,12 @@ def of_promotion(now_ms: int, epoch: int, known: int = 0) -> int:
     return new + max(0, (max(epoch, known) - new) // round_ + 1) * round_
 
 
+def of_successor(now_ms: int, epoch: int, known: int) -> int:
+    """Like of_promotion(), but is_promoted() holds for the result."""
+    new = of_promotion(now_ms, epoch, known)
+    return new if new % _PER_MS else new + 1
+
+
 def of_restore(now_ms: int, epoch: int, *, is_chosen: bool = True) -> int:
     """Return the epoch of a store that is restored now, from a backup that ends in `epoch`.
 
@@ -81,7 +87,7 @@ def is_elected(epoch: int, earlier: int) -> bool:
 
 
 def is_promoted(epoch: int) -> bool:
-    """Whether an epoch's number shows a promotion. One promotion in 250 looks like a restore."""
+    """Whether an epoch's number shows a promotion, or elections after a restore."""
     return epoch >= _FROM_CLOCK and 0 < epoch % _PER_MS < _SELF_RESTORED
 
 
