@@ -125,7 +125,7 @@ _LAYOUTS: Final = (
     _Layout(5, messages.Preparing),
     _Layout(6, messages.Offer, received=U64, size_bytes=U64, is_memory=FLAG, is_freeing=FLAG),
     _Layout(7, messages.Keep, last=U64, was_refused=FLAG),
-    _Layout(8, messages.Followed, primary=TEXT),
+    _Layout(8, messages.Followed, is_successor=FLAG, primary=TEXT),
     _Layout(
         9, messages.Testimony, node_id=ID, store_id=ID, newest=MARK, has_followed=FLAG, address=TEXT
     ),

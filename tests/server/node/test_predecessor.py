@@ -144,6 +144,28 @@ def test_a_former_primary_that_is_wiped_after_it_has_followed_serves_nothing(
     check_is_stopped(wiped)
 
 
+@pytest.mark.parametrize("age", ["new", "old", "restarted"])
+def test_a_store_at_a_reused_address_is_spared_once_it_has_data_of_its_own(
+    net: Net, age: str
+) -> None:
+    net.stop("a")
+    promote(net, "b")
+    net.stop("b")
+    other = net.world("a", machine=MemoryEnv(seed=7))
+    write(net, other, "own")
+    net.advance(6000 if age == "old" else 100)
+    if age == "restarted":
+        other = net.restart("a")
+    new = net.world("b", machine=net.worlds["b"].machine)
+    net.advance(7000)
+    if age == "new":
+        assert "unrelated server, run `marram promote` here" in other.client().error("GET", "own")
+        assert new.env.exists(FILE)
+        run(net, other, "REPLICAOF", "NO", "ONE")
+        net.advance(1000)
+    assert keys_of(other) == [b"own"] and reasons(other) == [] and not new.env.exists(FILE)
+
+
 def test_the_dialling_ends_once_the_former_primary_follows_another_server(net: Net) -> None:
     net.stop("a")
     new = promote(net, "b")

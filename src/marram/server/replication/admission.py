@@ -107,4 +107,5 @@ def _host(role: Replication) -> Host:
         None if role.node.is_member else role.chosen_epoch,
         0 if role.node.is_member else role.opened_epoch,
         role.fed,
+        role.witnesses.has_own_data,
     )

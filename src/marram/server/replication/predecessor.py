@@ -4,8 +4,9 @@ Rule successor-deposes: a replica that is promoted while its primary does not an
 primary's place. It keeps dialling the primary's address, and logs in there as a replica with all
 its data would. A former primary that is still running, or has restarted, is deposed by the higher
 epoch. One that has lost its disk is contradicted (witnesses.py). The dialling ends once the server
-there follows another one, or has been promoted again. It pauses while this server is not the
-primary, and while that server is connected as its replica, because it may yet start empty.
+there follows another one, has been promoted again, or is another store with data of its own. It
+pauses while this server is not the primary, and while that server is connected as its replica,
+because it may yet start empty.
 
 A replica that is promoted while its primary answers is merely detached, as for a staging copy, and
 forgets that primary, unless that then follows it, as in a switchover. A copy of a directory has no

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Final
 
 from marram.cluster.replication import effects as fx
-from marram.cluster.replication.messages import ID_BYTES, Code
+from marram.cluster.replication.messages import ID_BYTES, UNRELATED, Code
 from marram.cluster.replication.replica import State, StoreState
 from marram.server.replication.record import Record
 from marram.server.replication.replication import Replication
@@ -78,10 +78,10 @@ class Probe(UpstreamConnection):
 
     @property
     def is_settled(self) -> bool:
-        """Whether a Succession has found a replica, its own server, or a later promotion."""
+        """Whether a Succession has found a replica, itself, a later promotion or other data."""
         refusal = self.follower.refusal
         if refusal is not None and refusal.code is Code.FOREIGN_STORE:
-            return refusal.epoch > FIRST_EPOCH
+            return refusal.epoch > FIRST_EPOCH or refusal.text == UNRELATED
         return self.found_replica or bool(self.follower.route)
 
     @property
@@ -140,6 +140,7 @@ class Succession(Probe):
             store.generations.position,
             newest.sequence,
             followed=self.upstream,
+            is_successor=True,
         )
 
 

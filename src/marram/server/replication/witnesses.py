@@ -39,6 +39,9 @@ from marram.server.replication.record import read_fields, write_fields
 _logger = logging.getLogger("marram.server.node")
 
 HOLD_S: Final = 1.5
+# Clients can write to an emptied primary before its successor's next dial. So for this long after
+# an empty start, their writes don't show that the store is a new one.
+_NEW_NS: Final = 5 * 10**9
 CAUSE: Final = "as after its disk was replaced, or put back from a snapshot"
 # Each list is cut to this many replicas, so that the file stays within record.py's limit.
 _REPLICAS_MAX: Final = 16
@@ -62,6 +65,7 @@ class Witnesses:
         self._against: dict[str, str] = {}
         # `_against` is about the store with this id, in this epoch.
         self._about = ("", 0)
+        self._new_until_ns = 0 if node.store.last else node.env.monotonic_ns() + _NEW_NS
 
     def load(self) -> None:
         """Read the file. It blocks. Raises Corruption, OSError."""
@@ -84,8 +88,9 @@ class Witnesses:
         text = f"this primary serves nothing: it lacks writes that replica {names} has, {CAUSE}"
         advice = (
             "To keep those writes, `marram promote` the replica with the newest history_mark, and "
-            "`marram follow` it at all other servers. To discard them, run `marram promote` here. "
-            "A server that has another store needs an empty directory and --replica-of instead"
+            "`marram follow` it at all other servers. A server that has another store needs an "
+            "empty directory and --replica-of instead. To discard those writes, or if this is a "
+            "new, unrelated server, run `marram promote` here"
         )
         return Stop("writes_missing", text, advice)
 
@@ -97,6 +102,12 @@ class Witnesses:
         """
         is_synced = self._store.options.durability == "sync"
         return is_synced or self._node.settings.replication.min_acks > 0 or self.stop is not None
+
+    @property
+    def has_own_data(self) -> bool:
+        """Whether this server has served its data, so that another store's successor spares it."""
+        is_new = not self._store.last or self._node.env.monotonic_ns() < self._new_until_ns
+        return not is_new and self.stop is None
 
     @property
     def _history(self) -> tuple[str, int]:
