@@ -144,6 +144,16 @@ def test_a_former_primary_that_is_wiped_after_it_has_followed_serves_nothing(
     check_is_stopped(wiped)
 
 
+@pytest.mark.parametrize("delay_ms", [0, 150])
+def test_a_switchover_is_recorded_whichever_server_dials_first(net: Net, delay_ms: int) -> None:
+    old, new = net.worlds["a"], net.worlds["b"]
+    new.client()("REPLICAOF", "NO", "ONE")
+    net.advance(delay_ms)
+    old.client()("REPLICAOF", "b", port_of("b"))
+    net.advance(3000)
+    assert (read_fields(new.env, FILE)[0] or {})["is_failover"]
+
+
 @pytest.mark.parametrize("age", ["new", "old", "restarted"])
 def test_a_store_at_a_reused_address_is_spared_once_it_has_data_of_its_own(
     net: Net, age: str

@@ -103,10 +103,9 @@ class Predecessor:
         if role.is_replica:
             self.note_upstream()
         elif self._is_connected:
-            self._due_ns, self._was_elsewhere = 0, False
-            if (detached := self._detached) is not None:
-                self._detached = None
-                self._change(detached._replace(is_failover=True))
+            self.close()
+            known, self._detached, self._was_elsewhere = known or self._detached, None, False
+            self._change(known and known._replace(is_failover=True))
         elif known and self._is_successor and self._probe is None and now_ns >= self._due_ns:
             self._dial(known)
 
