@@ -43,6 +43,4 @@ def is_away(error: Error) -> bool:
 
 def is_passing(error: Error) -> bool:
     """Whether the server is away, or refuses writes for a while."""
-    if isinstance(error, ServerError) and error.code == "CLOCKSKEW":
-        return True
     return is_away(error) or isinstance(error, Locked | ReadOnlyForNow | StoreFull)

@@ -37,7 +37,6 @@ _UNDONE_MAX: Final = 4096
 _FIRST_ARGUMENT: Final = 5
 _CLOCK: Final = Number(0, FOR_EVER_MS - 1)
 _WAIT: Final = Number(0, 3_600_000)
-_AHEAD_MAX_MS: Final = 300_000
 
 
 def _step(context: Context, args: Args) -> Answer:
@@ -50,8 +49,6 @@ def _step(context: Context, args: Args) -> Answer:
     """
     step, root, values = _parse(args)
     ahead_ms, wait_ms = _number(args[3], _CLOCK) - context.now_ms, _number(args[4], _WAIT)
-    if ahead_ms > _AHEAD_MAX_MS and step in (queue_steps.REQUEUE, queue_steps.FIRE):
-        _check_clock(context, context.now_ms + ahead_ms)
     options = context.node.store.options
     limits = options.max_key_bytes, options.max_value_bytes
     undone = context.node.clients.undone_claims
@@ -86,19 +83,6 @@ def _step(context: Context, args: Args) -> Answer:
         return [AGAIN] if isinstance(found, Wait) and found.key != first.key else found
 
     return context.wait_for(Awaited([first.key], ANY_TYPE, attempt), b"%.3f" % (wait_ms / 1000))
-
-
-def _check_clock(context: Context, client_ms: int) -> None:
-    """Raise CommandError if a client that is ahead of the store's clock would start jobs early."""
-    session, server_ms = context.session, context.node.env.wall_ms()
-    # On the server's own machine, only a test's clock can differ.
-    is_local = session.address.rpartition(":")[0] == session.local_address.rpartition(":")[0]
-    if client_ms - server_ms > _AHEAD_MAX_MS and not is_local:
-        raise CommandError(
-            f"CLOCKSKEW this client would start jobs early: its clock shows {client_ms // 1000} "
-            f"and the server's {server_ms // 1000} in Unix time, so it is "
-            f"{(client_ms - server_ms) // 60_000} minutes ahead. Synchronize both machines' clocks"
-        )
 
 
 def _parse(args: Args) -> tuple[Step, bytes, list[Argument]]:
