@@ -39,6 +39,8 @@ MEMORY_ALONE = {
     "test_a_former_primary_syncs_the_writes_that_it_logs_in_with",
     "test_waitaof_counts_only_the_disks_that_have_the_write",
     "test_a_replica_syncs_between_its_ticks_only_if_something_may_wait",
+    "test_a_replica_knows_that_its_primary_has_stopped_waiting_for_it",
+    "test_a_subscriber_is_disconnected_once_the_replica_has_the_write_that_it_has_missed",
     # Look at the files of the memory engine; test_compact.py looks at those of lsm.
     "test_verify_reports_what_it_read",
     "test_verify_finds_damage_under_a_running_store",
