@@ -53,13 +53,18 @@ async def increment_beside(db, key):
         beside(db.increment, key)
 
 
+def has_read_a_marker(t):
+    """Whether once= has made a transaction. The servers in this process make others at any time."""
+    return any(key.startswith(once.ONCE) for key in t._done.keys)
+
+
 def fail_commits(monkeypatch, *faults):
-    """Make each of the next commits raise. faults: whether it commits first, and its error."""
+    """Make the next commits of once= raise. faults: whether each commits first, and its error."""
     left = list(faults)
     blocking, asynchronous = marram.Transaction.commit, marram.AsyncTransaction.commit
 
     async def failing(commit, t):
-        commits, error = left.pop(0) if left else (True, None)
+        commits, error = left.pop(0) if left and has_read_a_marker(t) else (True, None)
         if commits:
             await done(commit(t))
         if error:
@@ -146,14 +151,9 @@ def test_with_several_shards_a_name_needs_the_tag_of_the_keys(db, face):
     ("has_committed", "exclusive"), [(False, False), (True, False), (True, True)]
 )
 def test_an_unknown_outcome_is_settled(db, monkeypatch, has_committed, exclusive):
-    async def sell(t):
-        # Plant the faults only now, because a turn may need commits of its own.
-        if not sale.calls:
-            fail_commits(monkeypatch, (has_committed, marram.OutcomeUnknown))
-        return await sale(t)
-
     sale = Sale(db)
-    assert db.run(sell, once="{s}1", exclusive=exclusive) == 1
+    fail_commits(monkeypatch, (has_committed, marram.OutcomeUnknown))
+    assert db.run(sale, once="{s}1", exclusive=exclusive) == 1
     assert (sale.calls, db.get(b"{s}/sold")) == (1 if has_committed else 2, b"1")
 
 
@@ -214,9 +214,11 @@ def test_a_call_ends_if_the_outcome_of_each_of_its_commits_is_unknown(local, mon
 
 def test_settling_does_not_repeat_a_commit_whose_marker_may_have_expired(tmp_path, monkeypatch):
     def commit_and_outlast_the_marker(t):
+        is_planted = has_read_a_marker(t)
         commit(t)
-        until(lambda: b"marram-once/1" not in db, "the marker's expiry")
-        raise marram.OutcomeUnknown("planted")
+        if is_planted:
+            until(lambda: b"marram-once/1" not in db, "the marker's expiry")
+            raise marram.OutcomeUnknown("planted")
 
     commit = marram.Transaction.commit
     monkeypatch.setattr(marram.Transaction, "commit", commit_and_outlast_the_marker)
