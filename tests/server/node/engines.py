@@ -47,6 +47,7 @@ MEMORY_ALONE = {
     # What is said of one engine alone: its memory limit, what it deletes by itself.
     "test_the_memory_limit_refuses_growth_and_allows_deletion",
     "test_a_lower_bound_is_reached_without_writes_and_counted",
+    "test_the_oldest_keys_go_however_often_the_server_has_looked_for_one",
     "test_who_watches_caches_or_listens_hears_of_an_eviction",
     "test_a_transaction_and_a_script_find_what_they_began_with",
     "test_expired_keys_are_deleted_in_slices",

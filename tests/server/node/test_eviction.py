@@ -33,6 +33,19 @@ def test_a_lower_bound_is_reached_without_writes_and_counted() -> None:
     world.close()
 
 
+def test_the_oldest_keys_go_however_often_the_server_has_looked_for_one() -> None:
+    world = World(max_bytes=100_000, eviction="lru")
+    client = world.client()
+    for number in range(8):
+        client("SET", number, b"x" * 1000)
+    client("CONFIG", "SET", "maxmemory", world.store.engine.memory_bytes() - 1500)
+    client("SET", 8, "small")
+    world.advance(100)
+    world.node.tick()
+    assert sorted(map(int, client("KEYS", "*"))) == [2, 3, 4, 5, 6, 7, 8]
+    world.close()
+
+
 def test_who_watches_caches_or_listens_hears_of_an_eviction() -> None:
     world = World(max_bytes=2000, eviction="lru")
     writer, watcher, cacher, listener = (world.client() for _ in range(4))

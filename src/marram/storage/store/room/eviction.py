@@ -152,6 +152,14 @@ class Eviction:
                 own.update(_keys_below(engine.spaces[keyspace], tagged))
         return own
 
+    def has_victim(self, engine: Engine) -> bool:
+        """See room.Victims."""
+        chosen: Chosen = {}
+        pool = self._pool.copy()
+        self._choose(engine, chosen, 1, _ALL_KEYS, ())
+        self._pool = pool
+        return bool(chosen)
+
     def choose(
         self, engine: Engine, wanted: Evict, most: int, spared: Collection[bytes]
     ) -> tuple[list[Change], int]:

@@ -132,6 +132,10 @@ class Victims(Protocol):
         """Return the keys that must not be evicted for these changes."""
         ...
 
+    def has_victim(self, engine: Engine) -> bool:
+        """Return whether any key can be evicted. That key stays as likely to go next."""
+        ...
+
     def choose(
         self, engine: Engine, wanted: Evict, most: int, spared: Collection[bytes]
     ) -> tuple[list[Change], int]:
@@ -299,7 +303,7 @@ class Room:
         with self._group_commit.lock:
             figures = self._figures(engine)
             is_over = figures.is_exact and figures.held_bytes > self.max_bytes
-            return is_over and not self.eviction.choose(engine, Evict(1, 0), 0, ())[0]
+            return is_over and not self.eviction.has_victim(engine)
 
     def evict_planned(self, writer: Deleter) -> None:
         """Delete the planned keys, after the batch that they make room for was written."""
