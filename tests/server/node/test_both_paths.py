@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from marram.errors import StoreFailed
-from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ByKey, ErrorReply
 from marram.foundation.protocol.resp import encode
 from marram.server.node.deferred import Deferred
 from tests.depth import SEED, deep
@@ -25,6 +25,7 @@ from tests.server.node.replicas import Net, port_of
 from tests.simulated.faulty import Fault
 
 STEPS = 500
+FAILED_SEEDS = {"replica": [679020001], "shard": [17], "two shards": [8, 40]}
 MAX_KEY_BYTES, MAX_VALUE_BYTES = 64, 2000
 KEYS = ["a", "b", "{a}2", "own:1", "own:2", "list", "{list}2", "stream"]
 WORDS = {
@@ -107,6 +108,10 @@ class History:
         self.worlds[0].client()(*OF_OPERATORS[0].split())
         for world in self.worlds:
             monitor = world.client()
+            # This has the keys' uses recorded from the start. Among keys without a record, eviction
+            # chooses by lot, and the two paths draw at different times.
+            for policy in ("allkeys-lru", "noeviction"):
+                monitor("CONFIG", "SET", "maxmemory-policy", policy)
             if is_checked:
                 # A key that no command names is enough to close the fast path.
                 world.node.large_values.moving.append((0, b"unused"))
@@ -155,11 +160,15 @@ class History:
             words = [self.rng.choice(KEYS) if word == "K" else word for word in command.split()]
             if client.session.blocked is None and not client.closed:
                 self.unchecked += not (node.needs_checks or client.session.needs_checks)
+                was_full = is_full(client.world)
                 node.begin_turn()
                 reply = node.execute(client.session, [WORDS.get(w, w).encode() for w in words])
                 if isinstance(reply, Deferred):
                     client.deferred, reply = reply, "nothing yet"
                 yield client.world.name, words, seen(client, reply), node.reply_position
+                # If a write has passed the memory limit, the fast path closes at the next tick.
+                if choices is self.programs and is_full(client.world) and not was_full:
+                    node.tick()
                 # Like a program, a client soon gives up a connection on which it gets errors.
                 client.closed |= isinstance(reply, ErrorReply) and self.rng.random() < 0.15
 
@@ -186,9 +195,15 @@ class History:
             self.net.advance(self.rng.choice([0, 2000]))
 
 
+def is_full(world: World) -> bool:
+    return world.store.room.is_stuck(world.store.engine)
+
+
 def seen(client: Client, reply: Any) -> object:
     """What a client gets: its reply, or the end of its connection in place of an error."""
     member = client.world.node.member
+    if isinstance(reply, ByKey):
+        return encode(reply, 3)
     if not isinstance(reply, ErrorReply):
         return reply
     if member is not None and member.sentinel.withholds(client.session, reply):
@@ -200,7 +215,7 @@ def seen(client: Client, reply: Any) -> object:
 @pytest.mark.slow
 @pytest.mark.parametrize("system", SYSTEMS)
 def test_both_paths_give_the_same_replies_and_pushes(system: str) -> None:
-    for seed in range(SEED, SEED + deep(10)):
+    for seed in (*FAILED_SEEDS.get(system, ()), *range(SEED, SEED + deep(10))):
         fast, checked = (History(system, seed, is_checked=each) for each in (False, True))
         for own, expected in zip(fast.run(), checked.run(), strict=True):
             assert own == expected, f"seed {seed}"
