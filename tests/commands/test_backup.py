@@ -108,8 +108,8 @@ def test_scheduled_backups_cover_every_point_in_time_and_report_failure() -> Non
     settings = Settings(backup_dir=ROOT, backup_every_s=60)
     world = World(settings=settings)
     client = world.client()
-    client("SET", "k", "1")
     tick(world, 100)
+    client("SET", "k", "1")
     client("SET", "k", "2")
     world.env.add(Fault("write", f"{ROOT}/*", error=errno.ENOSPC, times=None))
     tick(world, 60_000)
@@ -138,9 +138,9 @@ def test_a_server_finds_damage_in_its_backup_within_a_day_and_at_its_start(
 ) -> None:
     settings = Settings(backup_dir=ROOT, backup_every_s=60)
     world = World(settings=settings)
+    tick(world, 100)
     world.client()("SET", "k", "1")
-    for ms in (100, 60_000):
-        tick(world, ms)
+    tick(world, 60_000)
     world.machine.mutate(f"{ROOT}/archive/log/{1:012}", 100, b"damage")
     tick(world, 24 * 3600_000)
     assert caplog.text.count("a new series begins") == 1
