@@ -155,9 +155,7 @@ class Eviction:
     def has_victim(self, engine: Engine) -> bool:
         """See room.Victims."""
         chosen: Chosen = {}
-        pool = self._pool.copy()
-        self._choose(engine, chosen, 1, _ALL_KEYS, ())
-        self._pool = pool
+        self._choose(engine, chosen, 1, _ALL_KEYS, (), is_question=True)
         return bool(chosen)
 
     def choose(
@@ -176,11 +174,18 @@ class Eviction:
     # -- private ---------------------------------------------------------------------------------
 
     def _choose(
-        self, engine: Engine, chosen: Chosen, size_bytes: int, most: int, own: Collection[bytes]
+        self,
+        engine: Engine,
+        chosen: Chosen,
+        size_bytes: int,
+        most: int,
+        own: Collection[bytes],
+        is_question: bool = False,
     ) -> int:
         """Add victims to `chosen` until they free `size_bytes`, or `chosen` has `most` entries.
 
         own: the keys of the current write, which are not evicted.
+        is_question: nothing will be deleted, so the victims stay in the pool.
         Returns how many bytes remain to be freed.
         """
         policy = self._policy
@@ -193,7 +198,7 @@ class Eviction:
             # resets the count.
             tries -= 1 if self._fill(engine, sizes, chosen, own, _TRIES - tries) else _TRIES // 5
             while self._pool:
-                score, _, keyspace, key = self._pool.pop()
+                score, _, keyspace, key = candidate = self._pool.pop()
                 place, space = (keyspace, key), engine.spaces[keyspace]
                 found = space.weigh(key)
                 if found is None or place in chosen or key in own or not self._may_evict(key):
@@ -205,6 +210,8 @@ class Eviction:
                 if policy and policy.among != ANY and not found[1]:
                     continue
                 size_bytes -= found[0] + self._take(space, keyspace, key, chosen)
+                if is_question:
+                    self._pool.append(candidate)
                 tries = _TRIES
                 break
         if policy is not None and policy.among == ANY and size_bytes > 0:
