@@ -155,7 +155,7 @@ class Eviction:
     def has_victim(self, engine: Engine) -> bool:
         """See room.Victims."""
         chosen: Chosen = {}
-        self._choose(engine, chosen, 1, _ALL_KEYS, (), is_question=True)
+        self._choose(engine, chosen, 1, 1, (), is_question=True)
         return bool(chosen)
 
     def choose(
