@@ -109,7 +109,10 @@ def watched_anywhere(shards: OpenShards, face: type[Any]) -> Iterator[dict[bytes
             is_over.set()
             with suppress(marram.Error):
                 db.put(_LAST_KEY, b"0")
-    print(f"{face.__name__}: {sum(map(len, told.values()))} events; watches ended: {dict(ends)}")
+            count = sum(map(len, told.values()))
+            print(f"{face.__name__}: {count} events; watches ended: {dict(ends)}")
+            if reading.done():
+                reading.result()
 
 
 @contextmanager
