@@ -49,6 +49,7 @@ class Trait(Flag):
     NOTIFIES = auto()  # it follows the keyspace notifications of one server
     LOCAL = auto()  # it is about one server, whose data may be behind
     COPIES = auto()  # it makes a backup or another copy, and shows what that holds
+    CHECKPOINTS = auto()  # its copy needs a checkpoint of the store
     LOCKS = auto()  # it takes the write lock, and so is called last
     ONE_SHARD = auto()  # it covers only the keys of the shard that it is sent to
     ANY_NODE = auto()  # every node of a cluster answers it, for all shards
@@ -62,7 +63,7 @@ LEVEL, CHECKS, FREES, POSITION = Trait.LEVEL, Trait.CHECKS, Trait.FREES, Trait.P
 SCANS, EARLY, FOLLOWS, LOCAL = Trait.SCANS, Trait.EARLY, Trait.FOLLOWS, Trait.LOCAL
 NOTIFIES, COPIES, KEYLESS = Trait.NOTIFIES, Trait.COPIES, Trait.KEYLESS
 LOCKS, ONE_SHARD, RELAYS, DIRECTORY = Trait.LOCKS, Trait.ONE_SHARD, Trait.RELAYS, Trait.DIRECTORY
-LATE, ANY_NODE = Trait.LATE, Trait.ANY_NODE
+LATE, ANY_NODE, CHECKPOINTS = Trait.LATE, Trait.ANY_NODE, Trait.CHECKPOINTS
 ALL, NONE = WRITES | READS | TENDS | OPERATES, Trait(0)
 
 

@@ -22,6 +22,7 @@ from tests.ports import free_port
 from tests.server.serving import DEADLINE_S
 from tests.system.guarantees.cells import (
     BEFORE,
+    CHECKPOINTS,
     CHECKS,
     COPIES,
     DIRECTORY,
@@ -453,7 +454,7 @@ _AT_A_SERVER = [
 ]
 _IN_A_DIRECTORY = [
     _row("shell, after a promotion", WRITES, _promote_and_write, KEY),
-    _row("backup, --add", _COPY, _add_to_folder),
+    _row("backup, --add", _COPY | CHECKPOINTS, _add_to_folder),
     _row(
         "restore",
         _COPY,

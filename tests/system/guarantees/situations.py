@@ -28,6 +28,7 @@ from tests.system.guarantees.cells import (
     ALL,
     ANY_NODE,
     BEFORE,
+    CHECKPOINTS,
     CHECKS,
     COPIES,
     DIRECTORY,
@@ -998,7 +999,7 @@ def _marram(*words: object) -> None:
     AT_REST,
     LINEARIZABLE,
     served(ALL),
-    Excuse("a periodic backup opens only for reading", WRITES | TENDS),
+    Excuse("a periodic backup opens only for reading", WRITES | TENDS | CHECKPOINTS),
 )
 def the_directory_of_a_backup(trial: Trial) -> None:
     """Release 0.10 has made it in a folder. It must still restore the time before the change."""
@@ -1035,7 +1036,9 @@ def the_directory_of_a_single_copy(trial: Trial) -> None:
     trial.end(trial.serve("copy"))
 
 
-@situation(NO_SERVER, served(ALL), Excuse("the restore goes back before the calls", WRITES))
+@situation(
+    NO_SERVER, NO_CLUSTER, served(ALL), Excuse("the restore goes back before the calls", WRITES)
+)
 def a_directory_whose_last_writes_are_not_backed_up(trial: Trial) -> None:
     """The change is in a log from before the last checkpoint, and must remain restorable."""
     server, folder = trial.serve("server"), trial.folder / "backups"
