@@ -19,6 +19,7 @@ from marram.api.client.readers import RemoteTransactionReader
 from marram.api.client.shards import Merge, Part, Shards, cover_all_slots
 from marram.api.client.url import Target
 from marram.api.recipes.leases import Lease
+from marram.api.recipes.passing import is_away
 from marram.cli.cluster.status import ask
 from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots, slot_of, slot_of_range
 from tests.api.client.faces import Blocking, Face, LoopThread, awaited, url_of
@@ -32,7 +33,8 @@ from tests.api.client.spread import (
     two_groups,
 )
 from tests.beside import beside
-from tests.server.serving import DEADLINE_S, Running, serving
+from tests.ports import free_port
+from tests.server.serving import DEADLINE_S, Running, config_for, serving
 from tests.system.e2e.cluster import until
 
 Two = tuple[Running, Running]
@@ -319,6 +321,30 @@ def test_a_feed_does_not_replace_a_lost_node_with_one_of_another_shard(
             named[0].stop()
             with pytest.raises(marram.ConnectionLost):
                 list(feed)
+
+
+OF_ALL_SHARDS = {
+    "count": lambda db: db.count(),
+    "scan": lambda db: list(db.scan()),
+    "snapshot": lambda db: db.snapshot(),
+    "clear": lambda db: db.clear(),
+    "watch": lambda db: db.watch(),
+    "watch with a copy": lambda db: next(db.watch(snapshot=True)),
+    "watch after": lambda db: db.watch(after="3f2a9c01d4e5:1-42,77aa0b12c3d4:3-7"),
+}
+
+
+def test_a_new_shard_does_not_answer_for_a_cluster_that_it_has_not_met(tmp_path: Path) -> None:
+    ended = {}
+    config = config_for(tmp_path, frame_port=0, cluster=f"127.0.0.1:{free_port()}", shard="new")
+    with Running(config) as alone:
+        await_groups(alone, 1)
+        with marram.connect(url_of(alone), timeout=0.1) as db:
+            for name, call in OF_ALL_SHARDS.items():
+                with pytest.raises(marram.Error) as raised:
+                    call(db)
+                ended[name] = raised.value
+    assert not {name: error for name, error in ended.items() if not is_away(error)}
 
 
 @pytest.mark.slow
