@@ -839,14 +839,14 @@ def a_deposed_leader(trial: Trial) -> None:
 @situation(NO_NOTIFICATIONS, Excuse("a feed waits for the next leader", FOLLOWS | LATE))
 def a_node_that_finds_no_leader(trial: Trial) -> None:
     """Its calls end while it is still cut off."""
-    _, follower, _ = nodes = _shard(trial)
+    leader, follower, _ = _shard(trial)
     trial.connect(follower)
     with trial.cut_off(follower):
         follower.server.env.resume_clock()
         until(lambda: not follower.call(lambda it: it.node.member.membership.leader), "no leader")
         trial.call(wait=False)
         trial.join()
-    trial.end(_elect(nodes))
+    trial.end(leader)
 
 
 def _stop_leader(trial: Trial, called: int) -> None:
